@@ -1,8 +1,8 @@
 //! Call links: pipelined requests from a core to a core of another node, answered in any order.
 //!
 //! ```text
-//!   handshake   | "MPCL" | version u32 | cluster u64 | called node u64 | class u8 |
-//!   message     | length u32 | call id u64 | body            |     little-endian
+//!   handshake   | "MPCL" | oldest, newest version u32 | cluster u64 | called node u64 | class u8 |
+//!   message     | length u32 | call id u64 | body |                              little-endian
 //! ```
 //!
 //! Bodies are opaque here. A message with id 0 is a heartbeat: both ends send them, and close a
@@ -21,17 +21,20 @@ pub(crate) use channel::{Inbox, Message};
 pub(crate) use outgoing::{CallError, Destination, Links};
 
 use crate::budget::Pool;
+use bytes::Buf;
+use millpond_raft::wire::Versions;
 use millpond_runtime::NodeId;
 
 /// The first bytes of a call link.
 pub const MAGIC: [u8; 4] = *b"MPCL";
-/// Version of the messages and their bodies.
-const VERSION: u32 = 3;
+/// The versions of the link's framing. A heartbeat as the first response selects version 4. Bodies
+/// change without a new version, by the rules of [`millpond_shard::proto`].
+const VERSIONS: Versions = Versions { oldest: 4, newest: 4 };
 
 /// Memory that every call is assumed to take at both ends: its task and a small response.
 pub(crate) const CALL_BYTES: usize = 4 << 10;
 /// Size of a handshake.
-pub(crate) const HANDSHAKE_BYTES: usize = 25;
+pub(crate) const HANDSHAKE_BYTES: usize = 29;
 
 /// The kind of requests that a link carries.
 ///
@@ -105,7 +108,22 @@ impl CallClass {
 pub(crate) fn handshake(cluster: u64, node: NodeId, class: CallClass) -> Vec<u8> {
     let ids = if class.is_between_regions() { [0, 0] } else { [cluster, node.0] };
     let [cluster, node] = ids.map(u64::to_le_bytes);
-    [&MAGIC[..], &VERSION.to_le_bytes(), &cluster, &node, &[class as u8]].concat()
+    let [oldest, newest] = [VERSIONS.oldest, VERSIONS.newest].map(u32::to_le_bytes);
+    [&MAGIC[..], &oldest, &newest, &cluster, &node, &[class as u8]].concat()
+}
+
+/// Returns the class of a link to `node` that begins with `received`, or why it is refused.
+pub(crate) fn accept(received: &[u8], cluster: u64, node: NodeId) -> Result<CallClass, String> {
+    const ADDRESS_AT: usize = 12;
+    let (first, address) = received.split_at_checked(ADDRESS_AT).ok_or("it sent no handshake")?;
+    let mut versions = &first[MAGIC.len()..];
+    let theirs = Versions { oldest: versions.get_u32_le(), newest: versions.get_u32_le() };
+    if theirs.common(VERSIONS).is_none() {
+        return Err(format!("it supports {theirs} of call links, and this node {VERSIONS}"));
+    }
+    let is_named = |class: &CallClass| *address == handshake(cluster, node, *class)[ADDRESS_AT..];
+    let class = CallClass::ALL.into_iter().find(is_named);
+    class.ok_or_else(|| "its handshake is for another cluster, node or class of calls".into())
 }
 
 /// Memory for the calls that a core serves. A message larger than its pool takes the whole pool.

@@ -1,9 +1,12 @@
-//! The trait of the binary encoding, its macros, and the encoding of basic types.
+//! The trait of the binary encoding on disk, its macros, and the encoding of basic types.
+//!
+//! Fields have no numbers, so a change of a list of fields is a change of the format. Calls between
+//! nodes use [`crate::proto`].
 
 use crate::{error::Malformed, time::CommitTime};
 use bytes::{Buf, Bytes};
 use millpond_bson::{Document, Value, doc};
-use millpond_runtime::{GroupId, NodeId, Offset};
+use millpond_runtime::{GroupId, Offset};
 
 const TRUNCATED: Malformed = Malformed("value: it ends too early");
 
@@ -84,10 +87,8 @@ pub use {wire_enum, wire_struct};
 
 wire_struct!(CommitTime { 0 });
 wire_struct!(GroupId { 0 });
-wire_struct!(NodeId { 0 });
 wire_struct!(Offset { 0 });
 wire_enum!(Option<T> { 0 => None, 1 => Some(value) });
-wire_enum!(Result<T, E> { 0 => Ok(value), 1 => Err(error) });
 
 macro_rules! wire_integers {
     ($($name:ty),+) => {

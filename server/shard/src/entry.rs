@@ -7,7 +7,7 @@
 //! Only a document of a capped collection has a position. The highest bit of the offset marks it.
 //! A large document is read from the log, so that compactions of the store do not rewrite it.
 
-use crate::{error::Malformed, wire::Wire};
+use crate::{codec::Wire, error::Malformed};
 use bytes::Bytes;
 use millpond_bson::Document;
 use millpond_runtime::Offset;

@@ -10,7 +10,8 @@
 //!
 //! Modules, in reading order:
 //! - [`time`]: commit times and the hybrid clock
-//! - [`request`], [`response`], [`error`]: what a shard executes; [`wire`] encodes them
+//! - [`request`], [`response`], [`error`]: what a shard executes
+//! - [`proto`], `wire`: the encoding between nodes; [`codec`], `stored`: the encoding on disk
 //! - [`transaction`]: how several shards and topics commit together
 //! - [`record`]: a change in the log; [`fence`]: the record that closes a shard
 //! - [`entry`], [`session`], [`state`]: what applying a change puts into the store
@@ -40,6 +41,7 @@ pub mod key;
 mod kind;
 pub mod pending;
 pub mod planning;
+pub mod proto;
 pub mod provenance;
 pub mod record;
 pub mod reduction;
@@ -49,12 +51,14 @@ pub mod rules;
 pub mod session;
 pub mod shipping;
 pub mod state;
+mod stored;
 pub mod time;
 pub mod transaction;
 pub mod version;
 pub mod view;
-pub mod wire;
+mod wire;
 
+pub use codec::Wire;
 pub use error::{Error, ErrorKind, Malformed};
 pub use request::{
     Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadChanges, ReadConcern,
@@ -63,4 +67,3 @@ pub use request::{
 pub use response::{Changed, Changes, Offer, Outcome, Planned, Response, Scanned, Totals, Written};
 pub use time::{CommitTime, HybridClock};
 pub use transaction::{SessionId, TransactionId};
-pub use wire::Wire;

@@ -23,11 +23,11 @@ pub use crate::{
 };
 
 use crate::{
+    codec::{Wire, wire_struct},
     error::Malformed,
     response::Totals,
     time::CommitTime,
     transaction::{Intent, Prepared, TransactionId},
-    wire::{Wire, wire_struct},
 };
 use bytes::Bytes;
 use millpond_batch::{Builder, Record};

@@ -11,9 +11,9 @@
 //! into the log, where a retry finds the `_id` of an upsert and the document of a findAndModify.
 
 use crate::{
+    codec::{Wire, wire_struct},
     record::{Change, ChangeKind},
     transaction::{SessionId, TransactionId},
-    wire::{Wire, wire_struct},
 };
 use millpond_query::{Code, Error, KeyRange};
 use millpond_runtime::Offset;

@@ -7,7 +7,6 @@ use crate::{
     provenance::Copied,
     record::{Change, ChangeKind, Origin},
     version::{Conflict, Merge, Policy, Stamp, Version, Versioned},
-    wire::wire_struct,
 };
 use millpond_bson::Document;
 
@@ -25,9 +24,6 @@ pub struct Shipped {
     /// Its author, and the sender.
     pub source: Copied,
 }
-
-wire_struct!(Shipped { state, deleted_id, description, origin, source });
-wire_struct!(Origin { transaction, statement, is_first });
 
 impl Shipped {
     /// Returns a record of the region `from` as it goes to `to`; `None` if that does not need it.

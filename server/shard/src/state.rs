@@ -1,12 +1,12 @@
 //! The state of a shard as a whole, after a prefix of its log.
 
 use crate::{
+    codec::Wire,
     error::Malformed,
     fence::Fence,
     record::{Change, ChangeKind},
     response::Totals,
     time::CommitTime,
-    wire::Wire,
 };
 use bytes::Bytes;
 use millpond_runtime::Offset;

@@ -1,21 +1,30 @@
-//! The encoding of requests, responses and errors between nodes. [`Wire`] describes its rules.
-
-pub use crate::codec::{Wire, wire_enum, wire_struct};
+//! The field numbers of requests, responses and errors between nodes.
+//!
+//! [`crate::proto`] has the rules. A number is never given another meaning, also after its field
+//! was removed.
 
 use crate::{
-    error::{Error, ErrorKind, Malformed},
+    authors::Authors,
+    codec::Wire,
+    error::{Error, ErrorKind},
     fence::Fence,
     indexes::{IndexCommand, IndexList, IndexStatus},
     kind::ChangeKind,
+    proto::{Decoded, Proto, Raw},
+    proto_enums, proto_newtypes, proto_structs,
+    provenance::Copied,
+    record::Origin,
     request::{
         Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadChanges, ReadConcern,
         Reduction, Request, Scan, ScanFilter, ShardId, Statement, Step, Write,
     },
     response::{Changed, Changes, Offer, Outcome, Planned, Response, Scanned, Totals, Written},
+    shipping::Shipped,
     transaction::{
-        Command, Event, Events, GroupOffset, Intent, Joined, Manifest, Membership, Outputs,
-        Prepared, Publisher, SessionId, Status, TransactionId, View,
+        Command, Event, Events, GroupOffset, Joined, Manifest, Membership, Outputs, Publisher,
+        SessionId, Status, TransactionId, View,
     },
+    version::{Version, Versioned},
 };
 use bytes::Bytes;
 use millpond_bson::key::Direction;
@@ -25,184 +34,158 @@ use millpond_query::{
     plan::{Access, Hint, Hints, IndexFilter, Leg},
 };
 
-wire_struct!(ShardId { topic_id, number });
-wire_struct!(Request { timeout_ms, cluster_time, membership, operation });
-wire_enum!(Operation {
-    1 => Write(write), 2 => Scan(scan), 3 => Stats(concern), 10 => Plan(query),
-    11 => Indexes(command), 16 => Reduce(scan, reduction),
-    18 => Changes(request), 19 => Transaction(id, command), 20 => Publish(batch),
-    21 => StableOffset, 22 => AwaitTransactions, 23 => Close { generation, only_if_empty },
-    24 => CheckUnexecuted { retry_id, first, count }
-});
-wire_struct!(Write {
-    ordered,
-    variables,
-    keep_empty_timestamps,
-    retry_id,
-    first_statement,
-    rules,
-    statements
-});
-wire_struct!(TransactionId { session, number });
-wire_struct!(SessionId { uuid, user });
-wire_enum!(Statement { 1 => Insert(document), 2 => Modify(modify) });
-wire_struct!(Modify {
-    filter,
-    action,
-    multi,
-    sort,
-    collation,
-    hint,
-    returns,
-    fields,
-    shard_key,
-    step
-});
-wire_enum!(Step { 1 => Probe(ballot), 2 => Execute { ballot, rank_max } });
-wire_struct!(Ballot { time, random });
-wire_enum!(Action { 1 => Update { update, array_filters, constants, upsert }, 2 => Delete });
-wire_enum!(Image { 1 => Before, 2 => After });
-wire_struct!(Scan {
-    index,
-    is_covered,
-    ranges,
-    direction,
-    resume_after,
-    filter,
-    documents_max,
-    bytes_max,
-    concern,
-    order
-});
-wire_enum!(Order { 1 => Keys, 2 => Insertion, 3 => Tail });
-wire_struct!(ScanFilter { filter, collation, variables, now_ms });
-wire_struct!(Reduction { stages, collation, now_ms });
-wire_struct!(KeyRange { start, end });
-wire_enum!(Direction { 1 => Ascending, 2 => Descending });
-wire_enum!(ReadConcern {
-    1 => Committed, 2 => Linearizable, 3 => After(time), 4 => Snapshot, 5 => At(time)
-});
-
-wire_enum!(Response {
-    1 => Written(written), 2 => Scanned(page), 3 => Stats(totals, time), 10 => Planned(plan),
-    11 => Indexes(list), 18 => Changes(page), 19 => Transaction(status), 21 => Offset(offset)
-});
-wire_struct!(Written { time, joined, outcomes });
-wire_struct!(Outcome { count, modified, upserted, document, error, offer });
-wire_enum!(Offer { 1 => Nothing, 2 => Match { rank, key, is_passed }, 3 => Outbid(time) });
-wire_struct!(Scanned { time, examined, keys, resume_after, documents });
-wire_struct!(Totals { documents, bytes });
-
-wire_struct!(PlanRequest { vector_search, filter, sort, hints, outputs, limit, concern, explains });
-wire_struct!(Planned { time, access, plans });
-wire_struct!(Hints { hint, min, max });
-wire_enum!(Hint { 1 => Natural(direction), 2 => Name(name), 3 => Pattern(key) });
-wire_struct!(Access { legs, direction, is_sorted, is_covered, repeats });
-wire_struct!(Leg { index, ranges });
-wire_struct!(IndexId { 0 });
-wire_enum!(IndexCommand {
-    1 => List, 2 => Create(specs), 3 => Resume, 4 => Drop(names), 5 => Alter(name, options),
-    6 => ClearPlans(shape), 7 => SetFilter(filter), 8 => ClearFilters(shape)
-});
-wire_struct!(IndexList { time, indexes, filters });
-wire_struct!(IndexFilter { shape, indexes, description });
-wire_struct!(IndexStatus { spec, is_ready, bytes, accesses, since_ms });
-
-wire_enum!(ChangeKind {
-    1 => Insert, 2 => Update, 3 => Replace, 4 => Delete, 5 => Ceiling, 6 => Indexes,
-    7 => Prepare, 8 => Commit, 9 => End, 10 => Fence
-});
-
-wire_struct!(ReadChanges {
-    after,
-    from,
-    close,
-    wait_ms,
-    bytes_max,
-    wants_before,
-    wants_indexes,
-    wants_authors
-});
-wire_struct!(Changes { next, closed, has_more, changes, authors });
-wire_struct!(Changed {
-    offset,
-    time,
-    logged,
-    closed,
-    transaction,
-    write_number,
-    kind,
-    document,
-    description,
-    previous,
-    before,
-    copied,
-    has_several_writers
-});
-
-wire_struct!(Membership { id, began, router, view, holds_locks, has_joined, write_number });
-wire_struct!(View { time, is_pinned });
-wire_struct!(Joined { view, holds_locks });
-wire_enum!(Command {
-    1 => Join, 2 => Prepare(after, manifest), 3 => Query, 4 => Resolve(time), 5 => End,
-    6 => CommitLocally(after, manifest)
-});
-wire_enum!(Status {
-    1 => Done, 2 => Prepared(time, manifest), 3 => Committed(time), 4 => Aborted(why), 5 => Declined
-});
-wire_struct!(Manifest { participants, outputs });
-wire_struct!(Outputs { events, offsets });
-wire_struct!(GroupOffset { group, topic_id, partition, offset });
-wire_struct!(Events { topic_id, partition, publisher, records });
-wire_struct!(Event { key, value, headers });
-wire_struct!(Publisher { id, epoch });
-wire_struct!(Prepared { id, manifest, intents });
-
-/// The bits of an intent's first byte that announce further fields. The others are its kind.
-const INTENT_HAS_PROVENANCE: u8 = 0x80;
-const INTENT_HAS_NUMBER: u8 = 0x40;
-
-impl Wire for Intent {
-    fn put(&self, out: &mut Vec<u8>) {
-        let first = out.len();
-        self.kind.put(out);
-        self.key.put(out);
-        self.document.put(out);
-        self.description.put(out);
-        self.previous.put(out);
-        out[first] |= INTENT_HAS_NUMBER;
-        self.write_number.put(out);
-        if let Some(provenance) = &self.provenance {
-            out[first] |= INTENT_HAS_PROVENANCE;
-            provenance.put(out);
-        }
+// Requests.
+proto_enums! {
+    Operation {
+        1 => Write(1: write), 2 => Scan(1: scan), 3 => Stats(1: concern), 10 => Plan(1: query),
+        11 => Indexes(1: command), 16 => Reduce(1: scan, 2: reduction), 18 => Changes(1: request),
+        19 => Transaction(1: id, 2: command), 20 => Publish(1: batch), 21 => StableOffset,
+        22 => AwaitTransactions, 23 => Close { 1: generation, 2: only_if_empty },
+        24 => CheckUnexecuted { 1: retry_id, 2: first, 3: count },
     }
-
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        let first = u8::take(input)?;
-        let has = |bit| first & bit != 0;
-        let kind = first & !(INTENT_HAS_PROVENANCE | INTENT_HAS_NUMBER);
-        Ok(Self {
-            kind: ChangeKind::decode(vec![kind].into())?,
-            key: Wire::take(input)?,
-            document: Wire::take(input)?,
-            description: Wire::take(input)?,
-            previous: Wire::take(input)?,
-            write_number: if has(INTENT_HAS_NUMBER) { Wire::take(input)? } else { 0 },
-            provenance: has(INTENT_HAS_PROVENANCE).then(|| Wire::take(input)).transpose()?,
-        })
+    Statement { 1 => Insert(1: document), 2 => Modify(1: modify) }
+    Step { 1 => Probe(1: ballot), 2 => Execute { 1: ballot, 2: rank_max } }
+    Action { 1 => Update { 1: update, 2: array_filters, 3: constants, 4: upsert }, 2 => Delete }
+    Image { 1 => Before, 2 => After }
+    Order { 1 => Keys, 2 => Insertion, 3 => Tail }
+    Direction { 1 => Ascending, 2 => Descending }
+    ReadConcern {
+        1 => Committed, 2 => Linearizable, 3 => After(1: time), 4 => Snapshot, 5 => At(1: time),
     }
 }
 
-wire_struct!(Fence { generation, time });
-wire_struct!(Error { maybe_applied, kind });
-wire_enum!(ErrorKind {
-    1 => UnknownShard, 2 => NotLeader(node), 3 => Unavailable(why), 4 => TimedOut, 5 => Failed(why),
-    17 => Closed(fence)
-});
-wire_struct!(QueryError { code, message, details });
+proto_structs! {
+    ShardId { 1: topic_id, 2: number }
+    Request { 1: timeout_ms, 2: cluster_time, 3: membership, 4: operation }
+    Write {
+        1: ordered, 2: variables, 3: keep_empty_timestamps, 4: retry_id, 5: first_statement,
+        6: rules, 7: statements,
+    }
+    TransactionId { 1: session, 2: number }
+    SessionId { 1: uuid, 2: user }
+    Modify {
+        1: filter, 2: action, 3: multi, 4: sort, 5: collation, 6: hint, 7: returns, 8: fields,
+        9: shard_key, 10: step,
+    }
+    Ballot { 1: time, 2: random }
+    Scan {
+        1: index, 2: is_covered, 3: ranges, 4: direction, 5: resume_after, 6: filter,
+        7: documents_max, 8: bytes_max, 9: concern, 10: order,
+    }
+    ScanFilter { 1: filter, 2: collation, 3: variables, 4: now_ms }
+    Reduction { 1: stages, 2: collation, 3: now_ms }
+    KeyRange { 1: start, 2: end }
+}
 
-wire_struct!(Code { 0 });
+// Responses.
+proto_enums! {
+    Response {
+        1 => Written(1: written), 2 => Scanned(1: page), 3 => Stats(1: totals, 2: time),
+        10 => Planned(1: plan), 11 => Indexes(1: list), 18 => Changes(1: page),
+        19 => Transaction(1: status), 21 => Offset(1: offset),
+    }
+    Offer { 1 => Nothing, 2 => Match { 1: rank, 2: key, 3: is_passed }, 3 => Outbid(1: time) }
+}
+
+proto_structs! {
+    Written { 1: time, 2: joined, 3: outcomes }
+    Outcome { 1: count, 2: modified, 3: upserted, 4: document, 5: error, 6: offer }
+    Scanned { 1: time, 2: examined, 3: keys, 4: resume_after, 5: documents }
+    Totals { 1: documents, 2: bytes }
+}
+
+// Plans, indexes and changes.
+proto_enums! {
+    Hint { 1 => Natural(1: direction), 2 => Name(1: name), 3 => Pattern(1: key) }
+    IndexCommand {
+        1 => List, 2 => Create(1: specs), 3 => Resume, 4 => Drop(1: names),
+        5 => Alter(1: name, 2: options), 6 => ClearPlans(1: shape), 7 => SetFilter(1: filter),
+        8 => ClearFilters(1: shape),
+    }
+    ChangeKind {
+        1 => Insert, 2 => Update, 3 => Replace, 4 => Delete, 5 => Ceiling, 6 => Indexes,
+        7 => Prepare, 8 => Commit, 9 => End, 10 => Fence,
+    }
+}
+
+proto_structs! {
+    PlanRequest {
+        1: vector_search, 2: filter, 3: sort, 4: hints, 5: outputs, 6: limit, 7: concern,
+        8: explains,
+    }
+    Planned { 1: time, 2: access, 3: plans }
+    Hints { 1: hint, 2: min, 3: max }
+    Access { 1: legs, 2: direction, 3: is_sorted, 4: is_covered, 5: repeats }
+    Leg { 1: index, 2: ranges }
+    IndexList { 1: time, 2: indexes, 3: filters }
+    IndexFilter { 1: shape, 2: indexes, 3: description }
+    IndexStatus { 1: spec, 2: is_ready, 3: bytes, 4: accesses, 5: since_ms }
+    ReadChanges {
+        1: after, 2: from, 3: close, 4: wait_ms, 5: bytes_max, 6: wants_before, 7: wants_indexes,
+        8: wants_authors,
+    }
+    Changes { 1: next, 2: closed, 3: has_more, 4: changes, 5: authors }
+    Changed {
+        1: offset, 2: time, 3: logged, 4: closed, 5: transaction, 6: write_number, 7: kind,
+        8: document, 9: description, 10: previous, 11: before, 12: copied, 13: has_several_writers,
+    }
+}
+
+// Transactions, errors, and changes on their way to another region.
+proto_enums! {
+    Command {
+        1 => Join, 2 => Prepare(1: after, 2: manifest), 3 => Query, 4 => Resolve(1: time), 5 => End,
+        6 => CommitLocally(1: after, 2: manifest),
+    }
+    Status {
+        1 => Done, 2 => Prepared(1: time, 2: manifest), 3 => Committed(1: time),
+        4 => Aborted(1: why), 5 => Declined,
+    }
+    ErrorKind {
+        1 => UnknownShard, 2 => NotLeader(1: node), 3 => Unavailable(1: why), 4 => TimedOut,
+        5 => Failed(1: why), 17 => Closed(1: fence),
+    }
+}
+
+proto_structs! {
+    Membership {
+        1: id, 2: began, 3: router, 4: view, 5: holds_locks, 6: has_joined, 7: write_number,
+    }
+    View { 1: time, 2: is_pinned }
+    Joined { 1: view, 2: holds_locks }
+    Manifest { 1: participants, 2: outputs }
+    Outputs { 1: events, 2: offsets }
+    GroupOffset { 1: group, 2: topic_id, 3: partition, 4: offset }
+    Events { 1: topic_id, 2: partition, 3: publisher, 4: records }
+    Event { 1: key, 2: value, 3: headers }
+    Publisher { 1: id, 2: epoch }
+    Fence { 1: generation, 2: time }
+    Error { 1: maybe_applied, 2: kind }
+    QueryError { 1: code, 2: message, 3: details }
+    Shipped { 1: state, 2: deleted_id, 3: description, 4: origin, 5: source }
+    Versioned { 1: version, 2: document }
+    Origin { 1: transaction, 2: statement, 3: is_first }
+    Copied { 1: author, 2: time, 3: via }
+}
+
+proto_newtypes!(Code, IndexId);
+
+/// Sends values as the bytes that they have on disk, which change only with the cluster version.
+macro_rules! proto_stored {
+    ($($name:ident),+) => {
+        $(impl Proto for $name {
+            fn put_as(&self, number: u32, out: &mut Vec<u8>) {
+                self.encode().put_as(number, out);
+            }
+
+            fn from_raw(raw: Raw<'_>) -> Decoded<Self> {
+                Ok(Self::decode(Bytes::from_raw(raw)?)?)
+            }
+        })+
+    };
+}
+
+proto_stored!(Authors, Version);
 
 #[cfg(test)]
 mod tests;

@@ -37,7 +37,7 @@ pub(crate) struct Destination {
 pub(crate) struct CallError {
     pub(crate) node: NodeId,
     pub(crate) why: String,
-    /// Whether the request may have reached the node.
+    /// Whether the node may have executed the request.
     pub(crate) was_sent: bool,
 }
 

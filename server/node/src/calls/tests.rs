@@ -106,3 +106,15 @@ fn failure_is_detected_and_tells_sent_from_unsent_requests() {
         run(test, fault);
     }
 }
+
+#[test]
+fn handshake_needs_a_common_version_and_the_right_node() {
+    let offer = |oldest: u32, newest: u32, node| {
+        let mut bytes = handshake(7, node, CallClass::Commit);
+        bytes.splice(4..12, [oldest, newest].into_iter().flat_map(u32::to_le_bytes));
+        accept(&bytes, 7, CALLED)
+    };
+    assert_eq!(offer(VERSIONS.newest, 99, CALLED), Ok(CallClass::Commit));
+    assert!(offer(98, 99, CALLED).is_err_and(|why| why.contains("versions 98 to 99")));
+    assert!(offer(1, 99, CALLER).is_err_and(|why| why.contains("another cluster, node")));
+}

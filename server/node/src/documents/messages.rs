@@ -1,4 +1,4 @@
-//! The bodies of the messages on call links, in the encoding of [`millpond_shard::wire`].
+//! The bodies of the messages on call links, in the encoding of [`millpond_shard::proto`].
 
 use super::{batch::Batch, error::DocumentError};
 use crate::{
@@ -11,9 +11,10 @@ use millpond_metadata::catalog::{
 };
 use millpond_runtime::Nanos;
 use millpond_shard::{
-    Malformed, Operation, Request, ShardId, TransactionId, Wire,
+    Malformed, Operation, Request, ShardId, TransactionId,
+    proto::{Decoded, Proto, Raw},
+    proto_enums, proto_newtypes, proto_structs,
     transaction::{Command, GroupOffset},
-    wire_enum, wire_struct,
 };
 
 /// Largest request of the class [`CallClass::SmallWrite`].
@@ -94,153 +95,142 @@ pub(super) enum Control {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct CatalogChange(pub(super) CollectionChange);
 
-wire_enum!(Call { 1 => Shard(shard, request), 2 => GetMore(request), 3 => Control(request) });
-wire_enum!(Control {
-    1 => Change(change), 2 => CatchUp, 3 => KillCursor(id, user),
-    4 => KillSessions { users, sessions }, 16 => Account(change), 17 => IsAlive(id),
-    18 => CheckOffset { first, user }, 19 => AdvanceOffset(next), 40 => IsUnread(topic)
-});
-wire_enum!(DocumentError {
-    1 => Failed(error), 2 => Unavailable { why, maybe_applied }, 3 => TimedOut
-});
-wire_struct!(GetMore { id, owner, documents_max, bytes_max, time_left, wait });
-wire_struct!(Owner { user, session, namespace });
-wire_struct!(CursorId { 0 });
-
-impl Wire for Batch {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.cursor.put(out);
-        self.time.put(out);
-        self.snapshot.put(out);
-        self.documents.put(out);
-        self.foreign.put(out);
-        self.resume_token.put(out);
+proto_enums! {
+    Call { 1 => Shard(1: shard, 2: request), 2 => GetMore(1: request), 3 => Control(1: request) }
+    Control {
+        1 => Change(1: change), 2 => CatchUp, 3 => KillCursor(1: id, 2: user),
+        4 => KillSessions { 1: users, 2: sessions }, 16 => Account(1: change), 17 => IsAlive(1: id),
+        18 => CheckOffset { 1: first, 2: user }, 19 => AdvanceOffset(1: next),
+        40 => IsUnread(1: topic),
     }
-
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self {
-            cursor: Wire::take(input)?,
-            time: Wire::take(input)?,
-            snapshot: Wire::take(input)?,
-            documents: Wire::take(input)?,
-            foreign: Wire::take(input)?,
-            resume_token: Wire::take(input)?,
-            permit: None,
-        })
+    DocumentError {
+        1 => Failed(1: error), 2 => Unavailable { 1: why, 2: maybe_applied }, 3 => TimedOut,
     }
+    SentChange {
+        1 => Create { 1: namespace, 2: uuid, 3: options, 4: sharding },
+        2 => Drop { 1: all, 2: time, 3: ends_database }, 3 => Purge(1: topic_ids),
+        4 => Reopen { 1: topic_id, 2: generation }, 5 => Replace { 1: old, 2: by, 3: time },
+        6 => Rename { 1: source, 2: to, 3: replaced, 4: attempt, 5: time },
+        7 => Alter { 1: topic_id, 2: expected, 3: options },
+    }
+    SentClosure { 1 => Complete, 2 => Partial, 3 => Needless }
 }
 
-impl Wire for CatalogChange {
-    fn put(&self, out: &mut Vec<u8>) {
-        match &self.0 {
+proto_structs! {
+    Batch { 1: cursor, 2: time, 3: snapshot, 4: documents, 5: foreign, 6: resume_token; permit }
+    SentClosed { 1: topic_id, 2: generation, 3: closure }
+    GetMore { 1: id, 2: owner, 3: documents_max, 4: bytes_max, 5: time_left, 6: wait }
+    Owner { 1: user, 2: session, 3: namespace }
+}
+
+proto_newtypes!(CursorId);
+
+/// A [`CollectionChange`] as it is sent. Its own crate does not know the encoding.
+enum SentChange {
+    Create { namespace: String, uuid: [u8; 16], options: Bytes, sharding: Option<(Bytes, u32)> },
+    Drop { all: Vec<SentClosed>, time: u64, ends_database: bool },
+    Purge(Vec<u64>),
+    Reopen { topic_id: u64, generation: u64 },
+    Replace { old: SentClosed, by: u64, time: u64 },
+    Rename { source: SentClosed, to: String, replaced: Option<SentClosed>, attempt: u64, time: u64 },
+    Alter { topic_id: u64, expected: Bytes, options: Bytes },
+}
+
+impl Proto for CatalogChange {
+    fn put_as(&self, number: u32, out: &mut Vec<u8>) {
+        let sent = match self.0.clone() {
             CollectionChange::Create(Collection { namespace, uuid, options, sharding }) => {
-                out.push(1);
-                namespace.to_string().put(out);
-                uuid.put(out);
-                options.put(out);
-                sharding.as_ref().map(|sharding| sharding.key.clone()).put(out);
-                sharding.iter().for_each(|sharding| sharding.shards.put(out));
-            }
-            CollectionChange::Replace { old, by, time } => {
-                out.push(17);
-                Sent(*old).put(out);
-                by.put(out);
-                time.put(out);
+                let sharding = sharding.map(|it| (it.key, it.shards));
+                SentChange::Create { namespace: namespace.to_string(), uuid, options, sharding }
             }
             CollectionChange::Drop { all, time, ends_database } => {
-                out.push(18);
-                Vec::from_iter(all.iter().copied().map(Sent)).put(out);
-                time.put(out);
-                ends_database.put(out);
+                let all = all.into_iter().map(Into::into).collect();
+                SentChange::Drop { all, time, ends_database }
+            }
+            CollectionChange::Purge(topic_ids) => SentChange::Purge(topic_ids),
+            CollectionChange::Reopen { topic_id, generation } => {
+                SentChange::Reopen { topic_id, generation }
+            }
+            CollectionChange::Replace { old, by, time } => {
+                SentChange::Replace { old: old.into(), by, time }
             }
             CollectionChange::Rename(Rename { source, to, replaced, attempt, time }) => {
-                out.push(19);
-                Sent(*source).put(out);
-                to.to_string().put(out);
-                replaced.map(Sent).put(out);
-                attempt.put(out);
-                time.put(out);
-            }
-            CollectionChange::Purge(topic_ids) => {
-                out.push(20);
-                topic_ids.put(out);
-            }
-            CollectionChange::Reopen { topic_id, generation } => {
-                out.push(21);
-                topic_id.put(out);
-                generation.put(out);
+                let (source, replaced) = (source.into(), replaced.map(Into::into));
+                SentChange::Rename { source, to: to.to_string(), replaced, attempt, time }
             }
             CollectionChange::Alter(Alter { topic_id, expected, options }) => {
-                out.push(16);
-                topic_id.put(out);
-                expected.put(out);
-                options.put(out);
+                SentChange::Alter { topic_id, expected, options }
             }
-        }
+        };
+        sent.put_as(number, out);
     }
 
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self(match u8::take(input)? {
-            1 => CollectionChange::Create(Collection {
-                namespace: take_namespace(input)?,
-                uuid: Wire::take(input)?,
-                options: Wire::take(input)?,
-                sharding: match <Option<Bytes> as Wire>::take(input)? {
-                    Some(key) => Some(Sharding { key, shards: Wire::take(input)? }),
-                    None => None,
-                },
-            }),
-            17 => CollectionChange::Replace {
-                old: Sent::take(input)?.0,
-                by: Wire::take(input)?,
-                time: Wire::take(input)?,
-            },
-            18 => CollectionChange::Drop {
-                all: <Vec<Sent> as Wire>::take(input)?.into_iter().map(|it| it.0).collect(),
-                time: Wire::take(input)?,
-                ends_database: Wire::take(input)?,
-            },
-            19 => CollectionChange::Rename(Rename {
-                source: Sent::take(input)?.0,
-                to: take_namespace(input)?,
-                replaced: <Option<Sent> as Wire>::take(input)?.map(|it| it.0),
-                attempt: Wire::take(input)?,
-                time: Wire::take(input)?,
-            }),
-            20 => CollectionChange::Purge(Wire::take(input)?),
-            21 => CollectionChange::Reopen {
-                topic_id: Wire::take(input)?,
-                generation: Wire::take(input)?,
-            },
-            16 => CollectionChange::Alter(Alter {
-                topic_id: Wire::take(input)?,
-                expected: Wire::take(input)?,
-                options: Wire::take(input)?,
-            }),
-            _ => return Err(Malformed("change of the catalog")),
+    fn from_raw(raw: Raw<'_>) -> Decoded<Self> {
+        let parse = |name: &str| Namespace::parse(name).map_err(|_| Malformed("namespace"));
+        Ok(Self(match SentChange::from_raw(raw)? {
+            SentChange::Create { namespace, uuid, options, sharding } => {
+                let namespace = parse(&namespace)?;
+                let sharding = sharding.map(|(key, shards)| Sharding { key, shards });
+                CollectionChange::Create(Collection { namespace, uuid, options, sharding })
+            }
+            SentChange::Drop { all, time, ends_database } => {
+                let all = all.into_iter().map(Into::into).collect();
+                CollectionChange::Drop { all, time, ends_database }
+            }
+            SentChange::Purge(topic_ids) => CollectionChange::Purge(topic_ids),
+            SentChange::Reopen { topic_id, generation } => {
+                CollectionChange::Reopen { topic_id, generation }
+            }
+            SentChange::Replace { old, by, time } => {
+                CollectionChange::Replace { old: old.into(), by, time }
+            }
+            SentChange::Rename { source, to, replaced, attempt, time } => {
+                let (source, replaced) = (source.into(), replaced.map(Into::into));
+                CollectionChange::Rename(Rename {
+                    source,
+                    to: parse(&to)?,
+                    replaced,
+                    attempt,
+                    time,
+                })
+            }
+            SentChange::Alter { topic_id, expected, options } => {
+                CollectionChange::Alter(Alter { topic_id, expected, options })
+            }
         }))
     }
 }
 
-/// A [`Closed`] with an encoding.
-struct Sent(Closed);
+struct SentClosed {
+    topic_id: u64,
+    generation: u64,
+    closure: SentClosure,
+}
 
-impl Wire for Sent {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.0.topic_id.put(out);
-        self.0.generation.put(out);
-        out.push(self.0.closure as u8);
-    }
+enum SentClosure {
+    Complete,
+    Partial,
+    Needless,
+}
 
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        let (topic_id, generation) = Wire::take(input)?;
-        let (all, tag) =
-            ([Closure::Complete, Closure::Partial, Closure::Needless], u8::take(input)?);
-        let closure = all.into_iter().find(|it| *it as u8 == tag).ok_or(Malformed("closure"))?;
-        Ok(Self(Closed { topic_id, generation, closure }))
+impl From<Closed> for SentClosed {
+    fn from(Closed { topic_id, generation, closure }: Closed) -> Self {
+        let closure = match closure {
+            Closure::Complete => SentClosure::Complete,
+            Closure::Partial => SentClosure::Partial,
+            Closure::Needless => SentClosure::Needless,
+        };
+        Self { topic_id, generation, closure }
     }
 }
 
-fn take_namespace(input: &mut Bytes) -> Result<Namespace, Malformed> {
-    Namespace::parse(&String::take(input)?).map_err(|_| Malformed("namespace"))
+impl From<SentClosed> for Closed {
+    fn from(SentClosed { topic_id, generation, closure }: SentClosed) -> Self {
+        let closure = match closure {
+            SentClosure::Complete => Closure::Complete,
+            SentClosure::Partial => Closure::Partial,
+            SentClosure::Needless => Closure::Needless,
+        };
+        Self { topic_id, generation, closure }
+    }
 }

@@ -14,7 +14,8 @@ use crate::{
 use millpond_metadata::catalog::{Hosting, Partition};
 use millpond_runtime::{GroupId, NodeId, Rt};
 use millpond_shard::{
-    CommitTime, Error as ShardError, ErrorKind, Operation, Request, Response, ShardId, Wire,
+    CommitTime, Error as ShardError, ErrorKind, Operation, Request, Response, ShardId,
+    proto::{self, DecodeError, Field},
     transaction::{Command, Membership, Status},
 };
 use std::rc::Rc;
@@ -188,15 +189,15 @@ impl<R: Rt> Documents<'_, R> {
     }
 
     /// Calls another node. The caller accounts for the response's memory before its next await.
-    pub(super) async fn call<T: Wire>(self, to: Destination, call: Call) -> Result<T, CallError> {
-        let body = call.encode();
+    pub(super) async fn call<T: Field>(self, to: Destination, call: Call) -> Result<T, CallError> {
+        let body = proto::encode(&call);
         let class = call.class(body.len());
         let address = || self.core.peers.address_of(to.node, to.log_dir);
         let response = self.core.router.links.call(&self.core.rt, to, class, address, body).await?;
-        T::decode(response.body).map_err(|error| CallError {
+        proto::decode(&response.body).map_err(|error| CallError {
             node: to.node,
             why: error.to_string(),
-            was_sent: true,
+            was_sent: !matches!(error, DecodeError::Refused(_)),
         })
     }
 }

@@ -8,13 +8,15 @@ use super::{
 };
 use crate::{
     budget::MemoryPermit,
-    calls::{CALL_BYTES, CallClass, Channel, HANDSHAKE_BYTES, Inbox, Message, handshake},
+    calls::{CALL_BYTES, CallClass, Channel, HANDSHAKE_BYTES, Inbox, Message, accept},
     core::Core,
     meta::Change,
 };
 use bytes::{Bytes, BytesMut};
 use millpond_runtime::{ConnRead, NodeId, Rt, SchedulingClass, rt::timeout};
-use millpond_shard::{Error as ShardError, ErrorKind, Operation, Request, Response, ShardId, Wire};
+use millpond_shard::{
+    Error as ShardError, ErrorKind, Operation, Request, Response, ShardId, proto,
+};
 use std::{convert::Infallible, rc::Rc, time::Duration};
 
 /// Time within which the rest of a handshake must arrive.
@@ -36,9 +38,9 @@ impl<R: Rt> Core<R> {
             return "it sent no handshake".into();
         };
         let (cluster, node) = (self.identity.cluster_id, NodeId(self.identity.node_id));
-        let is_named = |class: &CallClass| first == handshake(cluster, node, *class);
-        let Some(class) = CallClass::ALL.into_iter().find(is_named) else {
-            return "its handshake is for another version, cluster or node".into();
+        let class = match accept(&first, cluster, node) {
+            Ok(class) => class,
+            Err(why) => return why,
         };
         let stalled = async { Err(channel.keep_alive(&self.rt).await) };
         let Err(why) =
@@ -57,12 +59,12 @@ impl<R: Rt> Core<R> {
             let pool = self.router.serving.requests(class);
             let request_permit = pool.take(head.body_bytes + CALL_BYTES).await;
             let request = inbox.bytes(head.body_bytes).await?;
-            let call = (!class.is_for_regions()).then(|| Call::decode(request.clone()));
-            let call = call.transpose().map_err(|e| e.to_string())?;
+            let call = (!class.is_for_regions()).then(|| proto::decode(&request));
             let (core, channel) = (Rc::clone(self), Rc::downgrade(channel));
             self.rt.spawn("peer call", SchedulingClass::Serve, async move {
                 let (body, permit) = match call {
-                    Some(call) => core.documents(&Caller::default()).respond(call).await,
+                    Some(Ok(call)) => core.documents(&Caller::default()).respond(call).await,
+                    Some(Err(error)) => (proto::refusal(&error), None),
                     None => Box::pin(core.respond_for_regions(class, request)).await,
                 };
                 if let Some(channel) = channel.upgrade() {
@@ -85,10 +87,10 @@ impl<R: Rt> Documents<'_, R> {
             Call::Shard(shard, request) => self.respond_for_shard(shard, request).await,
             Call::GetMore(request) => {
                 let batch = Box::pin(self.get_more_on_this_node(request)).await;
-                (batch.encode(), batch.ok().and_then(|batch| batch.permit))
+                (proto::encode(&batch), batch.ok().and_then(|batch| batch.permit))
             }
             Call::Control(request) => {
-                (Box::pin(self.execute_control(request)).await.encode(), None)
+                (proto::encode(&Box::pin(self.execute_control(request)).await), None)
             }
         }
     }
@@ -100,16 +102,16 @@ impl<R: Rt> Documents<'_, R> {
     ) -> (Bytes, Option<MemoryPermit>) {
         let mut memory = Reservation::new(self.core.router.serving.responses());
         if matches!(request.operation, Operation::Write(_)) {
-            let mut body = self.core.execute_on_this_node(shard, request).await.encode();
+            let mut body = proto::encode(&self.core.execute_on_this_node(shard, request).await);
             if memory.cover(body.len(), self.charge()).await.is_err() {
                 let kind =
                     ErrorKind::Unavailable("its leader has no memory for the response".into());
-                body = Err::<Response, _>(ShardError { kind, maybe_applied: true }).encode();
+                body = proto::encode(&Err::<Response, _>(ShardError { kind, maybe_applied: true }));
             }
             return (body, memory.into_permit());
         }
         loop {
-            let body = self.core.execute_on_this_node(shard, request.clone()).await.encode();
+            let body = proto::encode(&self.core.execute_on_this_node(shard, request.clone()).await);
             let bytes = body.len();
             if memory.try_cover(bytes) {
                 return (body, memory.into_permit());

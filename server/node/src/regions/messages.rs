@@ -1,4 +1,4 @@
-//! The calls between regions, in the encoding of [`millpond_shard::wire`], and their failures.
+//! The calls between regions, in the encoding of [`millpond_shard::proto`], and their failures.
 
 use crate::{
     budget::MemoryPermit, calls::CallClass, documents::Caller, partition::regional::Takeover,
@@ -7,7 +7,11 @@ use bytes::Bytes;
 use millpond_batch::{Builder, Compression, DecompressLimits, check, records};
 use millpond_metadata::catalog::regions::RegionId;
 use millpond_runtime::{Offset, Rt};
-use millpond_shard::{Request, Wire, wire_enum, wire_struct};
+use millpond_shard::{
+    Request,
+    proto::{self, Field},
+    proto_enums, proto_structs,
+};
 use millpond_wire::messages::{Code, Failure};
 use std::fmt::Display;
 
@@ -159,34 +163,34 @@ pub(super) struct GroupPosition {
     pub(super) committed_ms: i64,
 }
 
-wire_struct!(Envelope { map_id, from, to_cluster, call });
-wire_enum!(Call {
-    1 => Identify, 2 => Heartbeat { version, wants_map }, 3 => Vote(vote), 4 => HasTopic(name),
-    5 => Indexes(name), 6 => ReadOffsets { number, from, version },
-    7 => ImportOffsets(group, positions), 8 => Partition(address, call)
-});
-wire_struct!(Address { topic, stream, number });
-wire_enum!(PartitionCall {
-    1 => Pull(pull), 2 => Append { batch, synced, may_skip }, 3 => Write(request),
-    4 => AwaitMerged(source, end), 5 => Progress
-});
-wire_struct!(Pull { revision, from, is_takeover, problem });
-wire_struct!(Page { packed, start, next, is_last });
-wire_struct!(Beat { version, suspects, map });
-wire_struct!(Appended { base_offset, duplicate, append_time_ms, start_offset });
-wire_struct!(Progress {
-    revision,
-    lags,
-    current_peers,
-    takeover,
-    settled,
-    received,
-    has_passed_gaps,
-    problem
-});
-wire_struct!(Takeover { end, is_complete });
-wire_struct!(GroupPage { partitions, next, positions });
-wire_struct!(GroupPosition { group, topic, partition, offset, metadata, committed_ms });
+proto_enums! {
+    Call {
+        1 => Identify, 2 => Heartbeat { 1: version, 2: wants_map }, 3 => Vote(1: vote),
+        4 => HasTopic(1: name), 5 => Indexes(1: name),
+        6 => ReadOffsets { 1: number, 2: from, 3: version },
+        7 => ImportOffsets(1: group, 2: positions), 8 => Partition(1: address, 2: call),
+    }
+    PartitionCall {
+        1 => Pull(1: pull), 2 => Append { 1: batch, 2: synced, 3: may_skip },
+        3 => Write(1: request), 4 => AwaitMerged(1: source, 2: end), 5 => Progress,
+    }
+}
+
+proto_structs! {
+    Envelope { 1: map_id, 2: from, 3: to_cluster, 4: call }
+    Address { 1: topic, 2: stream, 3: number }
+    Pull { 1: revision, 2: from, 3: is_takeover, 4: problem }
+    Page { 1: packed, 2: start, 3: next, 4: is_last }
+    Beat { 1: version, 2: suspects, 3: map }
+    Appended { 1: base_offset, 2: duplicate, 3: append_time_ms, 4: start_offset }
+    Progress {
+        1: revision, 2: lags, 3: current_peers, 4: takeover, 5: settled, 6: received,
+        7: has_passed_gaps, 8: problem,
+    }
+    Takeover { 1: end, 2: is_complete }
+    GroupPage { 1: partitions, 2: next, 3: positions }
+    GroupPosition { 1: group, 2: topic, 3: partition, 4: offset, 5: metadata, 6: committed_ms }
+}
 
 impl Call {
     /// The class of the call between regions, and within one.
@@ -217,12 +221,12 @@ pub(super) struct Reply {
 }
 
 impl Reply {
-    pub(super) fn of(value: &impl Wire) -> Self {
-        Self { body: value.encode(), permit: None }
+    pub(super) fn of(value: &impl Field) -> Self {
+        Self { body: proto::encode(value), permit: None }
     }
 
-    pub(super) fn decode<T: Wire>(&self) -> Result<T> {
-        T::decode(self.body.clone()).map_err(unavailable)
+    pub(super) fn decode<T: Field>(&self) -> Result<T> {
+        proto::decode(&self.body).map_err(unavailable)
     }
 }
 
@@ -242,12 +246,12 @@ pub(super) async fn pack(rt: &impl Rt, bytes: Bytes) -> Result<Bytes> {
 }
 
 /// Decodes the result of [`pack`].
-pub(super) fn unpack<T: Wire>(packed: &Bytes) -> Result<T> {
+pub(super) fn unpack<T: Field>(packed: &Bytes) -> Result<T> {
     check(packed).map_err(unavailable)?;
     let limits = DecompressLimits::bytes(UNPACKED_BYTES_MAX);
     let first = records(packed, limits).map_err(unavailable)?.next().transpose();
     let value = first.map_err(unavailable)?.and_then(|record| record.value);
-    T::decode(value.unwrap_or_default()).map_err(unavailable)
+    proto::decode(&value.unwrap_or_default()).map_err(unavailable)
 }
 
 /// Returns a failure that a retry may overcome.

@@ -13,7 +13,7 @@ use millpond_batch::{DecompressLimits, Header, records};
 use millpond_log::{Aborted, ReadOut};
 use millpond_metadata::catalog::regions::RegionId;
 use millpond_runtime::{Offset, Rt, rt::timeout};
-use millpond_shard::{Wire, record::Change, shipping::Shipped};
+use millpond_shard::{proto, record::Change, shipping::Shipped};
 use std::{rc::Rc, time::Duration};
 use tokio::sync::Notify;
 
@@ -60,17 +60,18 @@ pub(super) async fn read<R: Rt>(
         return Err(unavailable("the home has moved"));
     }
     let body = if role.is_collection {
-        changes_of(&core.rt, &read, from, role, to).await?.encode()
+        proto::encode(&changes_of(&core.rt, &read, from, role, to).await?)
     } else {
         let aborted = partition.log.aborted(partition.group, start, read.next);
-        Vec::from_iter(read.batches.into_iter().filter(|it| is_visible(it, &aborted))).encode()
+        let visible = read.batches.into_iter().filter(|it| is_visible(it, &aborted));
+        proto::encode(&Vec::from_iter(visible))
     };
     let (packed, next) = (pack(&core.rt, body).await?, read.next);
     let is_last = last.is_some_and(|end| next >= end) && !may_grow(partition, role, next)?;
     if is_takeover && !is_last && next <= from && partition.has_open_transaction() {
         return Err(unavailable("a producer's transaction is still open in the former home"));
     }
-    let body = Page { packed, start: state.start_offset, next, is_last }.encode();
+    let body = proto::encode(&Page { packed, start: state.start_offset, next, is_last });
     core.contacts.pages.shrink(&mut permit, body.len().min(PAGE_BYTES));
     Ok(Reply { body, permit: Some(permit) })
 }

@@ -15,7 +15,7 @@ use millpond_metadata::{
     security::fingerprint,
 };
 use millpond_runtime::{NodeId, Rt};
-use millpond_shard::Wire;
+use millpond_shard::proto;
 use millpond_wire::messages::{Code, Failure};
 use prost::Message as _;
 use std::{net::SocketAddr, rc::Rc};
@@ -81,7 +81,7 @@ impl<R: Rt> Core<R> {
     async fn send_abroad(&self, at: SocketAddr, envelope: &Envelope) -> Result<Message, CallError> {
         let node = NodeId(u64::from_le_bytes(fingerprint(&at.to_string())));
         let (to, class) = (Destination { node, log_dir: 0 }, envelope.call.classes().0);
-        self.contacts.links.call(&self.rt, to, class, || Some(at), envelope.encode()).await
+        self.contacts.links.call(&self.rt, to, class, || Some(at), proto::encode(envelope)).await
     }
 
     /// Returns the encoded response to a call of a class for regions, and its memory.
@@ -90,7 +90,7 @@ impl<R: Rt> Core<R> {
         class: CallClass,
         request: Bytes,
     ) -> (Bytes, Option<MemoryPermit>) {
-        let reply = match Envelope::decode(request) {
+        let reply = match proto::decode(&request) {
             Ok(envelope) if class.is_between_regions() => self.deliver(envelope).await,
             Ok(envelope) => self.execute_at_owner(envelope).await,
             Err(error) => Err(unavailable(error)),
@@ -99,7 +99,7 @@ impl<R: Rt> Core<R> {
             Ok(Reply { body, permit }) => (Ok(body), permit),
             Err(failure) => (Err(Bytes::from(failure.encode_to_vec())), None),
         };
-        (result.encode(), permit)
+        (proto::encode(&result), permit)
     }
 
     /// Executes a call in this cluster: at the leader of its partition, if it has one.
@@ -138,7 +138,8 @@ impl<R: Rt> Core<R> {
         let (to, class) =
             (Destination { node, log_dir: place.log_dir.0 }, envelope.call.classes().1);
         let address = || self.peers.address_of(node, to.log_dir);
-        let response = self.contacts.relays.call(&self.rt, to, class, address, envelope.encode());
+        let body = proto::encode(envelope);
+        let response = self.contacts.relays.call(&self.rt, to, class, address, body);
         reply_of(response.await, &format_args!("node {node}"))
     }
 
@@ -174,7 +175,9 @@ fn reply_of(response: Result<Message, CallError>, from: &dyn std::fmt::Display) 
         let why = format!("no response from {from}: {}", error.why);
         if error.was_sent { maybe_done(why) } else { unavailable(why) }
     })?;
-    match Result::<Bytes, Bytes>::decode(body).map_err(|error| maybe_done(error.to_string()))? {
+    match proto::decode::<Result<Bytes, Bytes>>(&body)
+        .map_err(|error| maybe_done(error.to_string()))?
+    {
         Ok(body) => Ok(Reply { body, permit }),
         Err(failure) => {
             Err(Failure::decode(failure).map_err(|error| maybe_done(error.to_string()))?)

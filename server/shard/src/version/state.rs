@@ -4,11 +4,7 @@ use super::{
     marks::Mark,
     stamp::{Stamp, Vector},
 };
-use crate::{
-    codec::{Wire, wire_struct},
-    error::Malformed,
-    time::CommitTime,
-};
+use crate::{codec::Wire, error::Malformed, time::CommitTime};
 use bytes::Bytes;
 use millpond_bson::Document;
 use std::cmp::Ordering;
@@ -105,5 +101,3 @@ impl Versioned {
         self.document.as_ref().map(Document::as_bytes)
     }
 }
-
-wire_struct!(Versioned { version, document });

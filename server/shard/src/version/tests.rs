@@ -1,5 +1,5 @@
 use super::*;
-use crate::{CommitTime, Wire};
+use crate::{CommitTime, Wire, proto};
 use millpond_bson::{Document, Value, doc};
 
 mod convergence;
@@ -186,15 +186,15 @@ fn damaged_states_are_rejected_or_merge_without_a_panic() {
     let document = |n: i32| doc! { "_id": 1, "n": n, "tags": [0, n], "a": { "b": n, "c": 1 } };
     let base = write(&policy, None, document(1), stamp(0, 1));
     let local = write(&policy, Some(&base), document(2), stamp(0, 2));
-    let bytes = write(&policy, Some(&base), document(3), stamp(1, 2)).encode();
+    let bytes = proto::encode(&write(&policy, Some(&base), document(3), stamp(1, 2)));
     for (position, byte) in (0..bytes.len()).flat_map(|at| [0, 1, 2, 3, 4, 255].map(|b| (at, b))) {
         let mut damaged = bytes.to_vec();
         damaged[position] = byte;
-        if let Ok(remote) = Versioned::decode(damaged.into()) {
+        if let Ok(remote) = proto::decode::<Versioned>(&damaged.into()) {
             assert_eq!(remote.version.encode().len(), remote.version.bytes_max());
             let _ = policy.merge(Some(&local), &remote);
             let written = write(&policy, Some(&remote), document(4), stamp(2, 3));
-            assert_eq!(Versioned::decode(written.encode()), Ok(written));
+            assert_eq!(proto::decode(&proto::encode(&written)), Ok(written));
         }
     }
 }

@@ -1,19 +1,82 @@
 use super::*;
-use crate::time::CommitTime;
+use crate::{
+    proto::{DecodeError, decode, encode, refusal},
+    time::CommitTime,
+};
 use millpond_bson::doc;
 use millpond_runtime::{GroupId, NodeId};
 use std::fmt::Debug;
 
-/// Checks the round trip, that no prefix decodes, and that no damaged byte goes unnoticed.
-fn check<T: Wire + PartialEq + Debug>(value: &T) {
-    let bytes = value.encode();
-    assert_eq!(T::decode(bytes.clone()).as_ref(), Ok(value));
+/// Checks the round trip, that no prefix decodes, and that no damaged byte causes a panic.
+fn check<T: Proto + PartialEq + Debug>(value: &T) {
+    let bytes = encode(value);
+    assert_eq!(decode(&bytes).as_ref(), Ok(value));
     for at in 0..bytes.len() {
-        assert!(T::decode(bytes.slice(..at)).is_err(), "a prefix of {at} bytes");
-        let mut damaged = bytes.to_vec();
-        damaged[at] ^= 0xff;
-        assert_ne!(T::decode(damaged.into()).as_ref(), Ok(value), "byte {at}");
+        assert!(decode::<T>(&bytes.slice(..at)).is_err(), "a prefix of {at} bytes");
+        for bit in 0..8 {
+            let mut damaged = bytes.to_vec();
+            damaged[at] ^= 1 << bit;
+            let _ = decode::<T>(&damaged.into());
+        }
     }
+}
+
+/// The body of a [`GroupOffset`] as a later release might declare it, for prost's own codec.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Body {
+    #[prost(message, tag = "1")]
+    value: Option<LaterOffset>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct LaterOffset {
+    #[prost(string, tag = "1")]
+    group: String,
+    #[prost(uint64, tag = "2")]
+    topic_id: u64,
+    #[prost(uint32, tag = "3")]
+    partition: u32,
+    #[prost(uint64, tag = "4")]
+    offset: u64,
+    #[prost(string, repeated, tag = "5")]
+    labels: Vec<String>,
+    #[prost(double, tag = "6")]
+    weight: f64,
+    #[prost(fixed32, optional, tag = "700")]
+    checksum: Option<u32>,
+}
+
+#[test]
+fn prost_reads_the_encoding_and_its_unknown_fields_are_skipped() {
+    use prost::Message;
+    let group = "g".repeat(70_000);
+    let ours = GroupOffset { group: group.clone(), topic_id: u64::MAX, partition: 0, offset: 3 };
+    let theirs = LaterOffset { group, topic_id: u64::MAX, offset: 3, ..LaterOffset::default() };
+    assert_eq!(Body::decode(encode(&ours)), Ok(Body { value: Some(theirs.clone()) }));
+    let later = LaterOffset { labels: vec!["a".into()], weight: 0.5, checksum: Some(1), ..theirs };
+    assert_eq!(decode(&Body { value: Some(later) }.encode_to_vec().into()), Ok(ours));
+}
+
+#[test]
+fn unknown_variant_is_named_in_the_refusal() {
+    let error = decode::<Image>(&encode(&Order::Tail)).expect_err("there are two images");
+    assert_eq!(error, DecodeError::UnknownVariant { name: "Image", number: 3 });
+    assert_eq!(decode::<bool>(&refusal(&error)), Err(DecodeError::Refused(error.to_string())));
+}
+
+#[test]
+fn empty_values_differ_from_absent_ones() {
+    for list in [None, Some(Vec::new()), Some(vec![String::new()])] {
+        check(&(list, (Some(0u32), (-1i32, Some(Bytes::new())))));
+    }
+    assert!(decode::<u8>(&encode(&256u32)).is_err());
+}
+
+#[test]
+fn decoded_document_shares_the_bytes_of_its_message() {
+    let body = encode(&Statement::Insert(doc! { "_id": 1 }));
+    let Ok(Statement::Insert(document)) = decode(&body) else { panic!("an insert") };
+    assert!(body.as_ptr_range().contains(&document.as_bytes().as_ptr()));
 }
 
 #[test]

@@ -57,7 +57,7 @@ impl Network {
     }
 
     fn store(&mut self, region: usize, state: Versioned) {
-        assert_eq!(Versioned::decode(state.encode()).as_ref(), Ok(&state));
+        assert_eq!(proto::decode(&proto::encode(&state)).as_ref(), Ok(&state));
         let others = (0..self.states.len()).filter(|other| *other != region);
         self.in_flight.extend(others.map(|other| (other, state.clone())));
         self.states[region] = Some(state);
