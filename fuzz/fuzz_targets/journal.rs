@@ -19,10 +19,7 @@ use millpond_log::{
         sector::{CONTENT_BYTES, SECTOR_BYTES},
     },
 };
-use millpond_runtime::{
-    File, GroupId, IoBuf, NodeId, Open, Rt,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{File, GroupId, IoBuf, NodeId, Open, Rt, Runtime, sim::Sim};
 use std::path::{Path, PathBuf};
 
 const NODE: NodeId = NodeId(1);
@@ -147,7 +144,7 @@ fn journal(mut data: &[u8]) -> Vec<Vec<u8>> {
     files
 }
 
-async fn put(rt: &SimRt, files: &[Vec<u8>]) {
+async fn put(rt: &Runtime, files: &[Vec<u8>]) {
     rt.create_dir_all(Path::new(JOURNAL)).await.expect("made");
     for (bytes, seq) in files.iter().zip(1..) {
         let file = rt
@@ -166,7 +163,7 @@ async fn put(rt: &SimRt, files: &[Vec<u8>]) {
 
 type States = Vec<(GroupId, Option<millpond_log::GroupState>)>;
 
-fn states(log: &Log<SimRt>) -> States {
+fn states(log: &Log) -> States {
     log.groups()
         .into_iter()
         .map(|id| (id, log.state(id).map(|s| millpond_log::GroupState { bytes: 0, ..s })))
@@ -174,7 +171,7 @@ fn states(log: &Log<SimRt>) -> States {
 }
 
 /// Opens the log directory and, on success, reads and appends to every group and closes it.
-async fn exercise(rt: SimRt) -> Result<(States, States), LogError> {
+async fn exercise(rt: Runtime) -> Result<(States, States), LogError> {
     let (log, _) = Log::open(rt, PathBuf::from("/data/core-00"), config()).await?;
     log.check();
     let before = states(&log);

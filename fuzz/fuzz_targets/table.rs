@@ -5,11 +5,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use millpond_runtime::{
-    File, IoBuf, NodeId, Open, Rt,
-    rt::timeout,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{File, IoBuf, NodeId, Open, Rt, Runtime, rt::timeout, sim::Sim};
 use millpond_store::{
     Batch, Direction, Incarnation, Progress, Result, Scan, Store, StoreConfig, Time, Tree, inspect,
 };
@@ -43,7 +39,7 @@ static VALID: LazyLock<Files> = LazyLock::new(|| {
     disk.files().into_iter().map(read).collect()
 });
 
-async fn write_and_compact(rt: &SimRt, store: &Store, to: Incarnation, round: u8) -> Result<()> {
+async fn write_and_compact(rt: &Runtime, store: &Store, to: Incarnation, round: u8) -> Result<()> {
     let (mut batch, time) = (Batch::new(to), Time(round.into()));
     (0..10).try_for_each(|key| batch.put(TREE, &[key], time, &[key, round]))?;
     batch.delete(TREE, &[round], time)?;
@@ -95,7 +91,7 @@ fn changed_files(mut input: &[u8]) -> Files {
     files
 }
 
-async fn install(rt: &SimRt, files: Files) -> Result<()> {
+async fn install(rt: &Runtime, files: Files) -> Result<()> {
     rt.create_dir_all(DIR.as_ref()).await?;
     for (path, bytes) in files {
         let file = rt.open(&path, Open::Create).await?;
@@ -106,7 +102,7 @@ async fn install(rt: &SimRt, files: Files) -> Result<()> {
     Ok(())
 }
 
-async fn read_and_compact(rt: &SimRt) -> Result<()> {
+async fn read_and_compact(rt: &Runtime) -> Result<()> {
     let store = Store::open(rt, DIR.as_ref(), StoreConfig::tiny()).await?;
     for incarnation in store.incarnations().iter().map(|info| info.incarnation) {
         for (key, at) in (0..11).zip([Time::LATEST, Time(2)].into_iter().cycle()) {

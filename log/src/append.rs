@@ -26,7 +26,7 @@ use crate::{
 };
 use bytes::{Bytes, BytesMut};
 use millpond_batch::Header;
-use millpond_runtime::{GroupId, Index, Offset, Rt, Term};
+use millpond_runtime::{GroupId, Index, Offset, Term};
 
 /// Result of an append. Readers see the records once `lsn` is synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub enum Appended {
     },
 }
 
-impl<R: Rt> Log<R> {
+impl Log {
     /// Appends one batch that the caller has checked, with its header: a client's with
     /// [`millpond_batch::validate`], one of the server with `millpond_batch::check`. Checks the
     /// producer's sequence and writes the base offset into the batch. For a group without replicas:
@@ -297,7 +297,7 @@ fn bypasses_raft(group: GroupId) -> LogError {
     LogError::Replica { group, what: "direct append to a replica bypasses Raft".into() }
 }
 
-impl<R: Rt> LogDir<R> {
+impl LogDir {
     /// Appends the next entry of a group: a stamped batch with its header, or a Raft entry. The
     /// caller has reserved journal space.
     pub(crate) fn put_entry(

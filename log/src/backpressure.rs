@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Interval at which a waiting producer checks for a full disk, which ends the wait.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
-impl<R: Rt> Log<R> {
+impl Log {
     /// Fails if a batch of `len` bytes would exceed a limit; the error names the limit.
     pub fn admit(&self, len: usize) -> Result<()> {
         self.admit_with(len, DiskUse::Normal)

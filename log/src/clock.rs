@@ -10,7 +10,7 @@
 //! When the period ends, [`crate::groups::Groups::on_clock_trusted`] replaces those stamps and
 //! reschedules retention and compaction.
 
-use millpond_runtime::Rt;
+use millpond_runtime::{Rt, Runtime};
 use std::cell::{Cell, RefCell};
 
 /// Stored form of an unknown arrival time. It is later than any real time, so it never expires and
@@ -57,7 +57,7 @@ impl Clock {
     }
 
     /// Returns the current time.
-    pub(crate) fn now(&self, rt: &impl Rt) -> Now {
+    pub(crate) fn now(&self, rt: &Runtime) -> Now {
         let local_ms = rt.wall_ms();
         self.trusted_ms(local_ms).map_or(Now::Untrusted(local_ms), Now::Trusted)
     }

@@ -18,9 +18,9 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_batch::{DecompressLimits, Record, records};
-use millpond_runtime::{GroupId, Offset, Rt};
+use millpond_runtime::{GroupId, Offset};
 
-impl<R: Rt> Log<R> {
+impl Log {
     /// Allows compaction of a collection below `floor`.
     ///
     /// The floor is kept in memory: after a start or a snapshot install, nothing is compacted until

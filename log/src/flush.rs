@@ -37,8 +37,8 @@ const BUFFER_DIVISOR: usize = 8;
 
 /// Runs `flush` for each of `all`, several at a time. Returns whether any of them returned true.
 /// Halts the node on an error that cannot be retried.
-pub(crate) async fn flush_each<R: Rt, T>(
-    log_dir: &LogDir<R>,
+pub(crate) async fn flush_each<T>(
+    log_dir: &LogDir,
     all: Vec<T>,
     flush: impl AsyncFn(T) -> Result<bool>,
 ) -> Result<bool> {
@@ -68,7 +68,7 @@ fn concurrency(config: &LogConfig) -> usize {
 }
 
 /// Waits before a flush is retried after `error`. Halts the node if it cannot be retried.
-pub(crate) async fn wait_to_retry<R: Rt>(log_dir: &LogDir<R>, error: &LogError) {
+pub(crate) async fn wait_to_retry(log_dir: &LogDir, error: &LogError) {
     if error.is_disk_full() {
         log_dir.check_disk_space().await;
     } else if !is_transient(error) {
@@ -79,8 +79,8 @@ pub(crate) async fn wait_to_retry<R: Rt>(log_dir: &LogDir<R>, error: &LogError) 
 }
 
 /// Waits for the budget of a group's next flush up to `upto`, unless `is_urgent` returns true.
-pub(crate) async fn pace<R: Rt>(
-    log_dir: &LogDir<R>,
+pub(crate) async fn pace(
+    log_dir: &LogDir,
     group: GroupId,
     upto: Index,
     is_urgent: impl Fn() -> bool,
@@ -97,14 +97,14 @@ fn is_transient(error: &LogError) -> bool {
 }
 
 /// Halts the node after a flush error that cannot be retried.
-fn fail<R: Rt>(log_dir: &LogDir<R>, error: &LogError) -> ! {
+fn fail(log_dir: &LogDir, error: &LogError) -> ! {
     log_dir.fail(&format!("segment flush failed: {error}"))
 }
 
 /// Flushes all committed and synced entries of a claimed group up to `upto`.
-pub(crate) async fn flush_all<R: Rt>(
-    log_dir: &LogDir<R>,
-    claim: &Claim<R>,
+pub(crate) async fn flush_all(
+    log_dir: &LogDir,
+    claim: &Claim,
     group: GroupId,
     upto: Index,
 ) -> Result<()> {
@@ -120,9 +120,9 @@ pub(crate) async fn flush_all<R: Rt>(
 
 /// Runs one bounded flush of a claimed group, up to `upto`. Returns false if there was nothing to
 /// flush.
-pub(crate) async fn flush_upto<R: Rt>(
-    log_dir: &LogDir<R>,
-    _: &Claim<R>,
+pub(crate) async fn flush_upto(
+    log_dir: &LogDir,
+    _: &Claim,
     group: GroupId,
     upto: Index,
     level: i32,
@@ -202,12 +202,7 @@ pub(crate) async fn flush_upto<R: Rt>(
 }
 
 /// Stops flushing a group whose spilled entry at `index` is corrupt. Passes other errors on.
-fn block_flush<R: Rt>(
-    log_dir: &LogDir<R>,
-    group: GroupId,
-    index: Index,
-    error: LogError,
-) -> Result<()> {
+fn block_flush(log_dir: &LogDir, group: GroupId, index: Index, error: LogError) -> Result<()> {
     let LogError::Corrupt { file, position, len, what } = &error else { return Err(error) };
     let bytes = *position..position + len;
     let corrupt = CorruptEntry { index, file: file.clone(), bytes, what: what.clone() };
@@ -230,10 +225,10 @@ fn block_flush<R: Rt>(
 
 /// Deletes the active segment if a trim has passed the flush position, so that this flush starts a
 /// new one. Waits for the trim to be synced first.
-async fn remove_trimmed_active<R: Rt>(
-    log_dir: &LogDir<R>,
+async fn remove_trimmed_active(
+    log_dir: &LogDir,
     group: GroupId,
-    segments: &GroupSegments<R>,
+    segments: &GroupSegments,
 ) -> Result<()> {
     let (start, lsn) = {
         let groups = log_dir.groups.borrow();
@@ -250,7 +245,7 @@ async fn remove_trimmed_active<R: Rt>(
 
 /// Records in the journal that entries are in synced segments. Returns false if the group was
 /// dropped or trimmed past them.
-fn record_flush<R: Rt>(log_dir: &LogDir<R>, group: GroupId, flushed: Flushed) -> Result<bool> {
+fn record_flush(log_dir: &LogDir, group: GroupId, flushed: Flushed) -> Result<bool> {
     if log_dir.groups.borrow().get(group).is_none_or(|g| flushed.index <= g.flushed.index) {
         return Ok(false);
     }
@@ -272,7 +267,7 @@ fn record_flush<R: Rt>(log_dir: &LogDir<R>, group: GroupId, flushed: Flushed) ->
 
 /// Flushes a group's committed entries and seals its active segment. Returns whether a segment was
 /// sealed.
-pub(crate) async fn flush_and_seal<R: Rt>(log_dir: &LogDir<R>, group: GroupId) -> Result<bool> {
+pub(crate) async fn flush_and_seal(log_dir: &LogDir, group: GroupId) -> Result<bool> {
     let claim = log_dir.store.wait_for_claim(group).await;
     let Some(upto) = log_dir.groups.borrow().get(group).map(|g| g.durable_index()) else {
         return Ok(false);
@@ -315,8 +310,8 @@ pub(crate) async fn flush_and_seal<R: Rt>(log_dir: &LogDir<R>, group: GroupId) -
 
 /// Records in the journal that an empty segment starts at the flush position `before`. Returns
 /// `None` if a trim has changed that position.
-fn record_roll<R: Rt>(
-    log_dir: &LogDir<R>,
+fn record_roll(
+    log_dir: &LogDir,
     group: GroupId,
     before: Flushed,
     segment: SegmentMark,

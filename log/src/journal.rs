@@ -59,7 +59,7 @@ use file::JournalFile;
 use format::{FIRST_COMMIT, FRAME_HEAD_BYTES, FileHeader, FrameHead, FrameKind, commit_disk_len};
 use layout::{Class, Fit, Layout};
 use load::Load;
-use millpond_runtime::{File, Rt, limits::BLOCK_BYTES};
+use millpond_runtime::{AnyBuf, File, Rt, limits::BLOCK_BYTES};
 use recovery::RecoveredJournal;
 use retained::Retained;
 use sector::{Seal, Stamps};
@@ -74,20 +74,20 @@ use tokio::sync::Notify;
 use waiters::Waiters;
 
 /// I/O buffer type of the runtime.
-pub(crate) type Buf<R> = <<R as Rt>::File as File>::Buf;
+pub(crate) type Buf = AnyBuf;
 
 /// A journal file that recovery would replay.
-pub(crate) struct Live<R: Rt> {
-    pub(crate) file: Rc<JournalFile<R>>,
+pub(crate) struct Live {
+    pub(crate) file: Rc<JournalFile>,
     /// Whether its checkpoint is complete and synced: recovery may begin with it.
     pub(crate) checkpointed: bool,
 }
 
 /// Write-ahead log shared by all groups of a log directory.
-pub(crate) struct Journal<R: Rt> {
+pub(crate) struct Journal {
     pub(crate) dir: PathBuf,
     pub(crate) config: LogConfig,
-    pub(crate) state: RefCell<State<R>>,
+    pub(crate) state: RefCell<State>,
     /// Wakes the writer to write or stop.
     pub(crate) work: Notify,
     /// Files may be needed, or may have become free.
@@ -99,17 +99,17 @@ pub(crate) struct Journal<R: Rt> {
 }
 
 /// Mutable state of the journal.
-pub(crate) struct State<R: Rt> {
-    pub(crate) open: Option<JournalBatch<Buf<R>>>,
-    pub(crate) sealed: VecDeque<JournalBatch<Buf<R>>>,
+pub(crate) struct State {
+    pub(crate) open: Option<JournalBatch<Buf>>,
+    pub(crate) sealed: VecDeque<JournalBatch<Buf>>,
     /// File in which the next batch starts, at `position`.
     pub(crate) file_seq: u64,
     pub(crate) position: u64,
     pub(crate) file_len: u64,
     /// Oldest first; the last one is being written.
-    pub(crate) live: VecDeque<Live<R>>,
-    pub(crate) retained: Retained<R>,
-    pub(crate) prepared: VecDeque<Rc<JournalFile<R>>>,
+    pub(crate) live: VecDeque<Live>,
+    pub(crate) retained: Retained,
+    pub(crate) prepared: VecDeque<Rc<JournalFile>>,
     pub(crate) spares: BTreeSet<u64>,
     /// A file that is no longer live or retained, and not yet a spare.
     pub(crate) retiring: Option<FileHeader>,
@@ -149,10 +149,10 @@ pub(crate) struct State<R: Rt> {
     pub(crate) stats: LogStats,
 }
 
-impl<R: Rt> State<R> {
+impl State {
     /// Returns the state that continues a recovered journal.
-    fn new(found: RecoveredJournal<R>, stamps: Stamps) -> Self {
-        let live: VecDeque<Live<R>> = found
+    fn new(found: RecoveredJournal, stamps: Stamps) -> Self {
+        let live: VecDeque<Live> = found
             .live
             .into_iter()
             .map(|(file, checkpointed)| Live { file, checkpointed })
@@ -308,12 +308,12 @@ impl<R: Rt> State<R> {
     }
 }
 
-impl<R: Rt> Journal<R> {
+impl Journal {
     /// Continues a recovered journal in `dir`.
     pub(crate) fn new(
         dir: PathBuf,
         config: LogConfig,
-        found: RecoveredJournal<R>,
+        found: RecoveredJournal,
         stamps: Stamps,
     ) -> Self {
         Self {
@@ -397,7 +397,7 @@ impl<R: Rt> Journal<R> {
         }
     }
 
-    fn full(&self, state: &State<R>, layout: &Layout) -> LogError {
+    fn full(&self, state: &State, layout: &Layout) -> LogError {
         self.files.notify_one();
         match state.disk_low {
             Some(free) => LogError::DiskFull {

@@ -10,7 +10,7 @@ use crate::{
 };
 use millpond_runtime::{GroupId, Rt};
 
-impl<R: Rt> Log<R> {
+impl Log {
     /// Creates a group. Reusing an id fails with [`LogError::Dropping`] until the previous group's
     /// files are deleted.
     pub fn create_group(&self, group: GroupId, config: GroupConfig) -> Result<Lsn> {

@@ -7,7 +7,7 @@ use crate::{
     stats::LogStats,
     types::Advance,
 };
-use millpond_runtime::{GroupId, Index, Offset, Rt, budget::Budget};
+use millpond_runtime::{GroupId, Index, Offset, budget::Budget};
 use std::rc::Rc;
 
 /// Current offsets and size of a group.
@@ -32,17 +32,17 @@ pub struct GroupState {
 }
 
 /// One log directory (`core-NN`) with all its groups. Cheap to clone; confined to one core.
-pub struct Log<R: Rt> {
-    pub(crate) log_dir: Rc<LogDir<R>>,
+pub struct Log {
+    pub(crate) log_dir: Rc<LogDir>,
 }
 
-impl<R: Rt> Clone for Log<R> {
+impl Clone for Log {
     fn clone(&self) -> Self {
         Self { log_dir: self.log_dir.clone() }
     }
 }
 
-impl<R: Rt> Log<R> {
+impl Log {
     /// Returns the ids of all groups, in order.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
@@ -115,7 +115,7 @@ impl<R: Rt> Log<R> {
 
     /// Returns the rate limit that other background work on this directory's disk should share.
     #[must_use]
-    pub fn budget(&self) -> Rc<Budget<R>> {
+    pub fn budget(&self) -> Rc<Budget> {
         self.log_dir.budget().clone()
     }
 

@@ -18,7 +18,7 @@ use crate::{
     store::Store,
     types::{Advance, DiskUse},
 };
-use millpond_runtime::{GroupId, Rt, SchedulingClass, budget::Budget};
+use millpond_runtime::{GroupId, Rt, Runtime, SchedulingClass, budget::Budget};
 use std::{
     cell::{Cell, RefCell},
     path::PathBuf,
@@ -33,12 +33,12 @@ type OnAdvance = Rc<dyn Fn(&[Advance])>;
 type RetentionFilter = Box<dyn Fn(GroupId) -> bool>;
 
 /// An open log directory: the journal, groups and segment store shared by its tasks.
-pub(crate) struct LogDir<R: Rt> {
-    pub(crate) rt: R,
+pub(crate) struct LogDir {
+    pub(crate) rt: Runtime,
     pub(crate) dir: PathBuf,
-    pub(crate) journal: Journal<R>,
+    pub(crate) journal: Journal,
     pub(crate) groups: RefCell<Groups>,
-    pub(crate) store: Rc<Store<R>>,
+    pub(crate) store: Rc<Store>,
     /// The memory limit of the tail; at most the configured one.
     pub(crate) tail_bytes_max: Cell<usize>,
     pub(crate) backlog: Backlog,
@@ -61,13 +61,13 @@ pub(crate) struct LogDir<R: Rt> {
     pub(crate) closing: Notify,
 }
 
-impl<R: Rt> LogDir<R> {
+impl LogDir {
     pub(crate) fn new(
-        rt: R,
+        rt: Runtime,
         dir: PathBuf,
-        journal: Journal<R>,
+        journal: Journal,
         groups: Groups,
-        store: Rc<Store<R>>,
+        store: Rc<Store>,
     ) -> Self {
         Self {
             rt,
@@ -97,7 +97,7 @@ impl<R: Rt> LogDir<R> {
     }
 
     /// Returns the rate limit of background work.
-    pub(crate) fn budget(&self) -> &Rc<Budget<R>> {
+    pub(crate) fn budget(&self) -> &Rc<Budget> {
         self.store.cache().budget()
     }
 

@@ -13,7 +13,7 @@ use crate::{
     spill,
     store::SEGMENT_TRIES,
 };
-use millpond_runtime::{GroupId, Index, Offset, Rt, Term};
+use millpond_runtime::{GroupId, Index, Offset, Term};
 
 /// Result of looking up the end of a term in memory.
 enum TermEnd {
@@ -25,7 +25,7 @@ enum TermEnd {
     Before(Term, Index),
 }
 
-impl<R: Rt> Log<R> {
+impl Log {
     /// Returns the offset and timestamp of the first readable record with a timestamp of at least
     /// `ms`.
     pub async fn offset_for_time(&self, group: GroupId, ms: i64) -> Result<Option<(Offset, i64)>> {

@@ -17,7 +17,7 @@ use crate::{
     tasks,
     trash::Trash,
 };
-use millpond_runtime::{File, Open, Rt, limits::BLOCK_BYTES};
+use millpond_runtime::{File, Open, Rt, Runtime, limits::BLOCK_BYTES};
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
@@ -52,10 +52,10 @@ pub struct Recovered {
     pub took_us: u64,
 }
 
-impl<R: Rt> Log<R> {
+impl Log {
     /// Opens and recovers the log directory, or initializes it if empty or absent. All recovered
     /// data is durable on return.
-    pub async fn open(rt: R, dir: PathBuf, config: LogConfig) -> Result<(Self, Recovered)> {
+    pub async fn open(rt: Runtime, dir: PathBuf, config: LogConfig) -> Result<(Self, Recovered)> {
         config.check()?;
         let began = rt.mono();
         let (journal_dir, groups_dir) = (dir.join("journal"), dir.join("groups"));
@@ -121,7 +121,7 @@ impl<R: Rt> Log<R> {
 }
 
 /// Fails if group data exists with an empty journal, which means that the journal was removed.
-async fn refuse_orphans<R: Rt>(rt: &R, journal_dir: &Path, groups_dir: &Path) -> Result<()> {
+async fn refuse_orphans(rt: &Runtime, journal_dir: &Path, groups_dir: &Path) -> Result<()> {
     let names = rt.list(groups_dir).await?;
     match names.first() {
         None => Ok(()),
@@ -143,8 +143,8 @@ async fn refuse_orphans<R: Rt>(rt: &R, journal_dir: &Path, groups_dir: &Path) ->
 ///
 /// A crash between a rename and its sync can leave both names. The spare name is then removed,
 /// whether the other is a live file or another spare.
-async fn usable_spares<R: Rt>(
-    rt: &R,
+async fn usable_spares(
+    rt: &Runtime,
     dir: &Path,
     spares: &BTreeSet<u64>,
     config: &LogConfig,
@@ -187,7 +187,7 @@ async fn usable_spares<R: Rt>(
 
 /// Starts the first file of a new journal, or writes a sync marker in an existing one. Runs before
 /// the tasks start.
-async fn begin_writing<R: Rt>(log_dir: &LogDir<R>, fresh: bool) -> Result<()> {
+async fn begin_writing(log_dir: &LogDir, fresh: bool) -> Result<()> {
     if fresh {
         if log_dir.journal.state.borrow().prepared.is_empty() {
             let spare = log_dir.journal.state.borrow().spares.first().copied();

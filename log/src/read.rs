@@ -16,7 +16,7 @@ use crate::{
 };
 use millpond_runtime::{GroupId, Index, Offset, Rt};
 
-impl<R: Rt> Log<R> {
+impl Log {
     /// Reads whole batches from `from` on, from memory, the journal or segments. Empty at the high
     /// watermark. Until the caller's next await, [`Log::aborted`] covers the batches.
     pub async fn read(&self, group: GroupId, from: Offset, limits: ReadLimits) -> Result<ReadOut> {

@@ -20,7 +20,7 @@ use crate::{
     types::Advance,
 };
 use bytes::Bytes;
-use millpond_runtime::{GroupId, Index, Offset, Rt, Term};
+use millpond_runtime::{GroupId, Index, Offset, Term};
 
 /// State of a replica as needed by Raft.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub struct ReplicaState {
     pub last_term: Term,
 }
 
-impl<R: Rt> Log<R> {
+impl Log {
     /// Creates a replica, like [`Log::create_group`]. `members` is the initial membership, at most
     /// [`MEMBERS_BYTES_MAX`] bytes.
     pub fn create_replica(

@@ -35,7 +35,7 @@ struct Rewrite {
 
 /// Rewrites a replica's uncommitted entries if they pin the oldest journal file and that file
 /// is far behind the newest. Returns false if there is nothing to rewrite.
-pub(crate) fn rewrite_uncommitted<R: Rt>(log_dir: &LogDir<R>, group: GroupId) -> Result<bool> {
+pub(crate) fn rewrite_uncommitted(log_dir: &LogDir, group: GroupId) -> Result<bool> {
     let plan = plan_rewrite(&log_dir.journal, &log_dir.groups.borrow(), group);
     let Some(Rewrite { truncation, file, entries }) = plan else {
         return Ok(false);
@@ -62,7 +62,7 @@ pub(crate) fn rewrite_uncommitted<R: Rt>(log_dir: &LogDir<R>, group: GroupId) ->
 }
 
 /// Selects the entries for `rewrite_uncommitted`.
-fn plan_rewrite<R: Rt>(journal: &Journal<R>, groups: &Groups, group: GroupId) -> Option<Rewrite> {
+fn plan_rewrite(journal: &Journal, groups: &Groups, group: GroupId) -> Option<Rewrite> {
     let g = groups.get(group)?;
     let committed = g.replica.as_ref()?.committed;
     // Committed entries must be flushed first, unless they can stay in a retained file. In-flight

@@ -25,7 +25,7 @@ const BULK_WAVE_BYTES: u64 = 4 << 20;
 const WAVE_READS_MAX: usize = 64;
 
 /// Spills entries of deferred groups while the tail is short of memory.
-pub(crate) fn spill<R: Rt>(log_dir: &LogDir<R>) {
+pub(crate) fn spill(log_dir: &LogDir) {
     while log_dir.must_spill() {
         let synced_end = log_dir.journal.state.borrow().synced_end;
         let Some((group, last)) = log_dir.groups.borrow_mut().spill_next(synced_end) else {
@@ -50,8 +50,8 @@ pub(crate) fn spill<R: Rt>(log_dir: &LogDir<R>) {
 ///
 /// # Errors
 /// If the first entry is still spilled and cannot be read twice in a row.
-pub(crate) async fn load<R: Rt>(
-    log_dir: &LogDir<R>,
+pub(crate) async fn load(
+    log_dir: &LogDir,
     group: GroupId,
     wanted: &[TailEntry],
 ) -> Result<Vec<Entry>> {
@@ -75,8 +75,8 @@ pub(crate) async fn load<R: Rt>(
 }
 
 /// Like [`load`], for a reader: an error makes a replica suspect.
-pub(crate) async fn read<R: Rt>(
-    log_dir: &LogDir<R>,
+pub(crate) async fn read(
+    log_dir: &LogDir,
     group: GroupId,
     wanted: &[TailEntry],
 ) -> Result<Vec<Entry>> {
@@ -84,8 +84,8 @@ pub(crate) async fn read<R: Rt>(
 }
 
 /// Reads `spilled` entries in waves of concurrent reads, and appends them to `entries`.
-async fn read_into<R: Rt>(
-    log_dir: &LogDir<R>,
+async fn read_into(
+    log_dir: &LogDir,
     group: GroupId,
     spilled: &[TailEntry],
     entries: &mut Vec<Entry>,
@@ -117,7 +117,7 @@ fn wave_len(spans: &[Span<'_>], wave_bytes: u64) -> usize {
 }
 
 /// Whether the group's tail still has this spilled entry, so that its file cannot have been freed.
-fn is_spilled<R: Rt>(log_dir: &LogDir<R>, group: GroupId, entry: &TailEntry) -> bool {
+fn is_spilled(log_dir: &LogDir, group: GroupId, entry: &TailEntry) -> bool {
     let groups = log_dir.groups.borrow();
     let now = groups.get(group).and_then(|g| g.tail.entry(entry.index));
     now.is_some_and(|now| now.location == entry.location)

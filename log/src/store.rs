@@ -13,7 +13,7 @@ use crate::{
     segment::{GroupSegments, SegmentCache, SegmentName, group::Mark, read_limiter::ReadLimiter},
     trash::Trash,
 };
-use millpond_runtime::{GroupId, Offset, Rt};
+use millpond_runtime::{GroupId, Offset, Rt, Runtime};
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -29,40 +29,40 @@ pub(crate) const SEGMENT_TRIES: u32 = 8;
 const BLOCK_CACHE_DIVISOR: usize = 16;
 
 /// Files to delete once a journal frame is synced.
-pub(crate) enum PendingDeletion<R: Rt> {
+pub(crate) enum PendingDeletion {
     /// Segments before the offset.
     Trim(GroupId, Offset),
     /// All segments of a group.
-    Drop(Rc<GroupSegments<R>>),
+    Drop(Rc<GroupSegments>),
 }
 
 /// Segments, claims and pending deletions of all groups.
-pub(crate) struct Store<R: Rt> {
+pub(crate) struct Store {
     dir: PathBuf,
-    cache: Rc<SegmentCache<R>>,
-    groups: RefCell<BTreeMap<GroupId, Rc<GroupSegments<R>>>>,
+    cache: Rc<SegmentCache>,
+    groups: RefCell<BTreeMap<GroupId, Rc<GroupSegments>>>,
     claimed: RefCell<BTreeSet<(GroupId, ClaimKind)>>,
     /// Signalled when a claim is released.
     released: Notify,
-    deletions: RefCell<VecDeque<(Lsn, PendingDeletion<R>)>>,
+    deletions: RefCell<VecDeque<(Lsn, PendingDeletion)>>,
     /// Groups whose files are being deleted, or are about to be.
     dropping: RefCell<BTreeSet<GroupId>>,
     /// See [`crate::damage`].
     pub(crate) damage: DamageTracker,
 }
 
-impl<R: Rt> Store<R> {
+impl Store {
     /// Returns the limiter for segment reads.
-    pub(crate) fn read_limiter(&self) -> &ReadLimiter<R> {
+    pub(crate) fn read_limiter(&self) -> &ReadLimiter {
         self.cache.read_limiter()
     }
 
     /// Opens the segments of all groups and removes unused group directories. The state in `groups`
     /// must be durable, since files are deleted based on it.
     pub(crate) async fn open<'a>(
-        rt: &R,
+        rt: &Runtime,
         dir: &Path,
-        trash: Rc<Trash<R>>,
+        trash: Rc<Trash>,
         config: &LogConfig,
         groups: impl Iterator<Item = &'a Group>,
     ) -> Result<Self> {
@@ -130,14 +130,14 @@ impl<R: Rt> Store<R> {
     }
 
     /// Returns a group's segments, if any. Fails if they are damaged.
-    pub(crate) fn get(&self, group: GroupId) -> Result<Option<Rc<GroupSegments<R>>>> {
+    pub(crate) fn get(&self, group: GroupId) -> Result<Option<Rc<GroupSegments>>> {
         self.damage.ensure_intact(group)?;
         Ok(self.groups.borrow().get(&group).cloned())
     }
 
     /// A group's segments, to which some may be added. `installs` as
     /// [`crate::replica::Replica::installs`].
-    pub(crate) fn get_or_new(&self, group: GroupId, installs: u32) -> Rc<GroupSegments<R>> {
+    pub(crate) fn get_or_new(&self, group: GroupId, installs: u32) -> Rc<GroupSegments> {
         let new = || {
             Rc::new(GroupSegments::new(
                 self.cache.clone(),
@@ -183,7 +183,7 @@ impl<R: Rt> Store<R> {
     }
 
     /// Replaces a group's segments. The old ones are deleted once `lsn` is synced.
-    pub(crate) fn replaced(&self, group: GroupId, new: Rc<GroupSegments<R>>, lsn: Lsn) {
+    pub(crate) fn replaced(&self, group: GroupId, new: Rc<GroupSegments>, lsn: Lsn) {
         if let Some(before) = self.groups.borrow_mut().insert(group, new) {
             before.mark_deleted();
             self.deletions.borrow_mut().push_back((lsn, PendingDeletion::Drop(before)));
@@ -196,7 +196,7 @@ impl<R: Rt> Store<R> {
     }
 
     /// Returns the shared segment cache.
-    pub(crate) fn cache(&self) -> &Rc<SegmentCache<R>> {
+    pub(crate) fn cache(&self) -> &Rc<SegmentCache> {
         &self.cache
     }
 
@@ -206,13 +206,10 @@ impl<R: Rt> Store<R> {
     }
 
     /// Takes the next deletion whose frame is synced and whose group is unclaimed.
-    pub(crate) fn take_deletion(
-        self: &Rc<Self>,
-        synced: Lsn,
-    ) -> Option<(PendingDeletion<R>, Claim<R>)> {
+    pub(crate) fn take_deletion(self: &Rc<Self>, synced: Lsn) -> Option<(PendingDeletion, Claim)> {
         let mut deletions = self.deletions.borrow_mut();
         let claimed = self.claimed.borrow();
-        let free = |deletion: &PendingDeletion<R>| {
+        let free = |deletion: &PendingDeletion| {
             // Trims may run during a compaction. A drop waits for the cancelled compaction to end,
             // so that it sees all files.
             let compacting = matches!(deletion, PendingDeletion::Drop(_))
@@ -230,12 +227,12 @@ impl<R: Rt> Store<R> {
     }
 
     /// Takes the exclusive claim to append to or delete a group's segments; `None` if it is held.
-    pub(crate) fn claim(self: &Rc<Self>, group: GroupId) -> Option<Claim<R>> {
+    pub(crate) fn claim(self: &Rc<Self>, group: GroupId) -> Option<Claim> {
         self.claim_to(group, ClaimKind::Change)
     }
 
     /// Waits for the claim to be free and takes it.
-    pub(crate) async fn wait_for_claim(self: &Rc<Self>, group: GroupId) -> Claim<R> {
+    pub(crate) async fn wait_for_claim(self: &Rc<Self>, group: GroupId) -> Claim {
         loop {
             let released = self.released.notified();
             if let Some(claim) = self.claim(group) {
@@ -246,13 +243,13 @@ impl<R: Rt> Store<R> {
     }
 
     /// Takes the exclusive claim to receive a snapshot of the group.
-    pub(crate) fn claim_receive(self: &Rc<Self>, group: GroupId) -> Option<Claim<R>> {
+    pub(crate) fn claim_receive(self: &Rc<Self>, group: GroupId) -> Option<Claim> {
         self.claim_to(group, ClaimKind::Receive)
     }
 
     /// Takes the exclusive claim to compact a group. Does not block flushes or trims: compaction
     /// may take minutes, and an unflushed group pins the shared journal.
-    pub(crate) fn claim_compaction(self: &Rc<Self>, group: GroupId) -> Option<Claim<R>> {
+    pub(crate) fn claim_compaction(self: &Rc<Self>, group: GroupId) -> Option<Claim> {
         self.claim_to(group, ClaimKind::Compact)
     }
 
@@ -263,7 +260,7 @@ impl<R: Rt> Store<R> {
         }
     }
 
-    fn claim_to(self: &Rc<Self>, group: GroupId, kind: ClaimKind) -> Option<Claim<R>> {
+    fn claim_to(self: &Rc<Self>, group: GroupId, kind: ClaimKind) -> Option<Claim> {
         self.claimed.borrow_mut().insert((group, kind)).then(|| Claim {
             store: self.clone(),
             group,
@@ -272,7 +269,7 @@ impl<R: Rt> Store<R> {
     }
 }
 
-impl<R: Rt> PendingDeletion<R> {
+impl PendingDeletion {
     pub(crate) fn group(&self) -> GroupId {
         match self {
             Self::Trim(group, _) => *group,
@@ -293,13 +290,13 @@ enum ClaimKind {
 }
 
 /// Lock guard for one kind of access to a group's segments.
-pub(crate) struct Claim<R: Rt> {
-    store: Rc<Store<R>>,
+pub(crate) struct Claim {
+    store: Rc<Store>,
     group: GroupId,
     kind: ClaimKind,
 }
 
-impl<R: Rt> Drop for Claim<R> {
+impl Drop for Claim {
     fn drop(&mut self) {
         self.store.claimed.borrow_mut().remove(&(self.group, self.kind));
         self.store.released.notify_waiters();

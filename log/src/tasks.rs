@@ -22,11 +22,11 @@ pub(crate) mod retention;
 mod trash;
 
 use crate::log_dir::LogDir;
-use millpond_runtime::{Rt, SchedulingClass};
+use millpond_runtime::SchedulingClass;
 use std::rc::Rc;
 
 /// Starts all tasks.
-pub(crate) fn spawn<R: Rt>(log_dir: &Rc<LogDir<R>>) {
+pub(crate) fn spawn(log_dir: &Rc<LogDir>) {
     log_dir.start("journal writer", SchedulingClass::First, journal_writer::run(log_dir.clone()));
     log_dir.start(
         "journal marker",

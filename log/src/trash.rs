@@ -12,7 +12,7 @@
 //! syncs all source directories first.
 
 use crate::error::Result;
-use millpond_runtime::{File, Open, Rt, limits::BLOCK_BYTES};
+use millpond_runtime::{File, Open, Rt, Runtime, limits::BLOCK_BYTES};
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, VecDeque},
@@ -22,8 +22,8 @@ use std::{
 use tokio::sync::Notify;
 
 /// Queue of files being deleted gradually; one per log directory.
-pub struct Trash<R: Rt> {
-    rt: R,
+pub struct Trash {
+    rt: Runtime,
     dir: PathBuf,
     /// Bytes truncated per step.
     step: u64,
@@ -68,10 +68,10 @@ impl Drop for FileGuard {
     }
 }
 
-impl<R: Rt> Trash<R> {
+impl Trash {
     /// Creates an empty trash; `dir` need not exist. `step` is the truncation step in bytes, a
     /// multiple of the block size.
-    pub fn new(rt: &R, dir: PathBuf, step: u64) -> Self {
+    pub fn new(rt: &Runtime, dir: PathBuf, step: u64) -> Self {
         Self {
             rt: rt.clone(),
             dir,
@@ -83,7 +83,7 @@ impl<R: Rt> Trash<R> {
     }
 
     /// Opens the trash and queues the files already in `dir`.
-    pub async fn open(rt: &R, dir: PathBuf, step: u64) -> Result<Self> {
+    pub async fn open(rt: &Runtime, dir: PathBuf, step: u64) -> Result<Self> {
         let names = match rt.list(&dir).await {
             Ok(names) => names,
             Err(error) if error.is_not_found() => Vec::new(),

@@ -17,7 +17,7 @@ use millpond_runtime::{GroupId, Offset, Rt};
 /// [`crate::group::Group::readable_from`].
 const FORMER_START_MS: i64 = 5 * 1000;
 
-impl<R: Rt> Log<R> {
+impl Log {
     /// Advances the log start offset to `before`, at most to the high watermark. Never moves it
     /// back. Fails for a collection, whose log must suffice to rebuild its store.
     pub fn trim(&self, group: GroupId, before: Offset) -> Result<Lsn> {
@@ -54,7 +54,7 @@ impl<R: Rt> Log<R> {
     }
 }
 
-impl<R: Rt> LogDir<R> {
+impl LogDir {
     /// Implements [`Log::expire`].
     pub(crate) fn expire(&self, group: GroupId, before: Offset) -> Result<()> {
         let until_ms = self.rt.wall_ms().saturating_add(FORMER_START_MS);

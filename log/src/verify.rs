@@ -5,13 +5,13 @@ use crate::{
     log::Log,
     spill,
 };
-use millpond_runtime::{GroupId, Index, Rt};
+use millpond_runtime::{GroupId, Index};
 use std::collections::BTreeMap;
 
 /// Bytes of spilled entries that are verified at once.
 const VERIFY_BYTES: usize = 1 << 20;
 
-impl<R: Rt> Log<R> {
+impl Log {
     /// Verifies every block of a group's segments, including trimmed ones that a flush may still
     /// need, and its spilled entries. [`Log::all_damage`] reflects the result.
     ///

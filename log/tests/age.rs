@@ -4,17 +4,14 @@
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, DecompressLimits, Marker, Producer, Record, records};
 use millpond_log::{Appended, Entry, EntryKind, GroupConfig, Log, LogConfig, LogError, ReadLimits};
-use millpond_runtime::{
-    GroupId, Index, NodeId, Offset, Rt, Term,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{GroupId, Index, NodeId, Offset, Rt, Runtime, Term, sim::Sim};
 use std::{cell::Cell, path::PathBuf, rc::Rc, time::Duration};
 
 const NODE: NodeId = NodeId(1);
 const GROUP: GroupId = GroupId(9);
 const SECOND: Duration = Duration::from_secs(1);
 
-fn open(sim: &Sim) -> Log<SimRt> {
+fn open(sim: &Sim) -> Log {
     let config = LogConfig {
         disk_reserve_bytes: 0,
         journal_file_bytes: 4 << 20,
@@ -28,7 +25,7 @@ fn open(sim: &Sim) -> Log<SimRt> {
         .0
 }
 
-fn create(sim: &Sim, log: &Log<SimRt>, group: GroupId, config: GroupConfig) {
+fn create(sim: &Sim, log: &Log, group: GroupId, config: GroupConfig) {
     let l = log.clone();
     sim.block_on(NODE, |_| async move { l.synced(l.create_group(group, config)?).await })
         .unwrap()
@@ -59,8 +56,8 @@ fn batch(ms: i64, key: &str, value: Option<&str>) -> BytesMut {
 }
 
 async fn put(
-    rt: &SimRt,
-    log: &Log<SimRt>,
+    rt: &Runtime,
+    log: &Log,
     group: GroupId,
     (ms, key, value): (i64, &str, Option<&str>),
 ) -> Result<(), LogError> {
@@ -72,7 +69,7 @@ async fn put(
 }
 
 /// Appends records that were written now.
-fn write(sim: &Sim, log: &Log<SimRt>, rows: &[(&'static str, Option<&'static str>)]) {
+fn write(sim: &Sim, log: &Log, rows: &[(&'static str, Option<&'static str>)]) {
     let (log, rows) = (log.clone(), rows.to_vec());
     let written = sim.block_on(NODE, |rt| async move {
         for (key, value) in rows {
@@ -85,7 +82,7 @@ fn write(sim: &Sim, log: &Log<SimRt>, rows: &[(&'static str, Option<&'static str
 
 /// Reads the whole log in small fetches, continuing after the last record received as Kafka clients
 /// do.
-fn read(sim: &Sim, log: &Log<SimRt>) -> Vec<Record> {
+fn read(sim: &Sim, log: &Log) -> Vec<Record> {
     let log = log.clone();
     let read = sim.block_on(NODE, |_| async move {
         let state = log.state(GROUP).unwrap();
@@ -119,7 +116,7 @@ fn read(sim: &Sim, log: &Log<SimRt>) -> Vec<Record> {
     read.unwrap().unwrap()
 }
 
-fn values(sim: &Sim, log: &Log<SimRt>) -> Vec<(u64, String, Option<String>)> {
+fn values(sim: &Sim, log: &Log) -> Vec<(u64, String, Option<String>)> {
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     read(sim, log)
         .iter()
@@ -127,7 +124,7 @@ fn values(sim: &Sim, log: &Log<SimRt>) -> Vec<(u64, String, Option<String>)> {
         .collect()
 }
 
-fn restart(sim: &Sim, log: Log<SimRt>) -> Log<SimRt> {
+fn restart(sim: &Sim, log: Log) -> Log {
     drop(log);
     sim.crash(NODE);
     sim.restart(NODE);
@@ -429,7 +426,7 @@ fn marker(commit: bool) -> BytesMut {
 }
 
 /// Appends a batch of one record to a replica, replacing any entries from `offset` on.
-fn replicate(sim: &Sim, log: &Log<SimRt>, term: u64, offset: u64, mut payload: BytesMut) {
+fn replicate(sim: &Sim, log: &Log, term: u64, offset: u64, mut payload: BytesMut) {
     millpond_batch::stamp(&mut payload, offset, term as i32);
     let entry = Entry {
         index: Index(offset + 1),
@@ -440,7 +437,7 @@ fn replicate(sim: &Sim, log: &Log<SimRt>, term: u64, offset: u64, mut payload: B
     };
     let l = log.clone();
     let append =
-        |rt: SimRt| async move { l.synced(l.append_entry(GROUP, entry, rt.wall_ms())?).await };
+        |rt: Runtime| async move { l.synced(l.append_entry(GROUP, entry, rt.wall_ms())?).await };
     sim.block_on(NODE, append).unwrap().unwrap();
 }
 
@@ -449,7 +446,7 @@ fn transactional_tombstone_takes_effect_once_its_marker_is_committed() {
     for (commit, decided, expired) in [(true, [1, 2], vec![2, 3]), (false, [0, 2], vec![0, 2, 3])] {
         let sim = Sim::new(10);
         let log = open(&sim);
-        let offsets_after_commit = |log: &Log<SimRt>, index| {
+        let offsets_after_commit = |log: &Log, index| {
             log.commit(GROUP, Index(index));
             sim.run_for(4 * SECOND).unwrap();
             read(&sim, log).iter().map(|record| record.offset).collect::<Vec<_>>()
@@ -484,7 +481,7 @@ fn compacted_log_accepts_any_number_of_aborted_transactions() {
     write(&sim, &log, &[("anna", Some("kept"))]);
     for first in (0..11).map(|round| round * ROUND) {
         let l = log.clone();
-        let abort_all = move |rt: SimRt| async move {
+        let abort_all = move |rt: Runtime| async move {
             for number in (first..first + ROUND).map(|n| n as i32) {
                 let mut tombstone = delete_in_transaction("anna");
                 let producer = Producer { id: 1, epoch: 0, base_sequence: number };
@@ -528,7 +525,8 @@ fn compaction_resumes_soon_after_a_transaction_ends() {
     create(&sim, &log, GROUP, GroupConfig { segment_ms: 60_000, ..compacted() });
     let append = |batch: BytesMut| {
         let (l, header) = (log.clone(), millpond_batch::check(&batch).unwrap());
-        let append = move |rt: SimRt| async move { l.append(GROUP, batch, &header, rt.wall_ms()) };
+        let append =
+            move |rt: Runtime| async move { l.append(GROUP, batch, &header, rt.wall_ms()) };
         sim.block_on(NODE, append).unwrap().unwrap();
     };
     write(&sim, &log, &[("anna", Some("secret"))]);

@@ -6,10 +6,7 @@ use millpond_log::{
     Appended, Entry, EntryKind, GroupConfig, Log, LogConfig, LogError, LogStats, Members,
     ReadLimits, Recovered,
 };
-use millpond_runtime::{
-    GroupId, Index, NodeId, Offset, Rt, Term,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{GroupId, Index, NodeId, Offset, Rt, Runtime, Term, sim::Sim};
 use std::{ops::Range, path::PathBuf, time::Duration};
 
 const NODE: NodeId = NodeId(1);
@@ -58,7 +55,7 @@ fn first_entry(group: GroupId) -> Entry {
 
 struct Node {
     sim: Sim,
-    log: Log<SimRt>,
+    log: Log,
 }
 
 impl Node {
@@ -75,7 +72,7 @@ impl Node {
         Self { sim, log }
     }
 
-    fn run<T: 'static>(&self, task: impl AsyncFnOnce(Log<SimRt>, SimRt) -> T + 'static) -> T {
+    fn run<T: 'static>(&self, task: impl AsyncFnOnce(Log, Runtime) -> T + 'static) -> T {
         let log = self.log.clone();
         self.sim.block_on(NODE, |rt| async move { task(log, rt).await }).unwrap()
     }
@@ -146,7 +143,7 @@ impl Node {
     }
 }
 
-fn open(sim: &Sim, config: LogConfig) -> Result<(Log<SimRt>, Recovered), LogError> {
+fn open(sim: &Sim, config: LogConfig) -> Result<(Log, Recovered), LogError> {
     sim.block_on(NODE, |rt| Log::open(rt, PathBuf::from("/data/core-00"), config)).unwrap()
 }
 

@@ -2,15 +2,12 @@
 
 use millpond_batch::{Builder, Compression, Header};
 use millpond_log::{Appended, GroupConfig, Log, LogConfig};
-use millpond_runtime::{
-    GroupId, NodeId, Rt,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{GroupId, NodeId, Rt, Runtime, sim::Sim};
 
 const NODE: NodeId = NodeId(1);
 
 /// Appends a batch and returns the journal bytes that its acknowledgement waited for.
-async fn append(rt: &SimRt, log: &Log<SimRt>, group: GroupId) -> u64 {
+async fn append(rt: &Runtime, log: &Log, group: GroupId) -> u64 {
     let mut builder = Builder::new(Compression::None, 256);
     let headers: [(&[u8], Option<&[u8]>); 0] = [];
     builder.append(rt.wall_ms(), None, Some(&[7; 16 << 10]), &headers);

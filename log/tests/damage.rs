@@ -4,10 +4,7 @@
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, Header, builder::NO_HEADERS};
 use millpond_log::{Entry, EntryKind, GroupConfig, Log, LogConfig, LogError, ReadLimits};
-use millpond_runtime::{
-    GroupId, Index, NodeId, Offset, Rt, Term,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{GroupId, Index, NodeId, Offset, Rt, Term, sim::Sim};
 use std::{
     path::{Path, PathBuf},
     time::Duration,
@@ -33,7 +30,7 @@ fn config() -> LogConfig {
     }
 }
 
-fn open(sim: &Sim) -> Result<Log<SimRt>, LogError> {
+fn open(sim: &Sim) -> Result<Log, LogError> {
     sim.block_on(NODE, |rt| Log::open(rt, PathBuf::from(LOG_DIR), config()))
         .unwrap()
         .map(|(log, _)| log)
@@ -52,11 +49,7 @@ fn batch(offset: u64) -> Bytes {
 }
 
 /// Appends records, and commits each.
-async fn fill(
-    log: &Log<SimRt>,
-    group: GroupId,
-    records: std::ops::Range<u64>,
-) -> Result<(), LogError> {
+async fn fill(log: &Log, group: GroupId, records: std::ops::Range<u64>) -> Result<(), LogError> {
     for n in records {
         let index = Index(n + 1);
         let entry = Entry {
@@ -73,7 +66,7 @@ async fn fill(
     Ok(())
 }
 
-async fn read(log: &Log<SimRt>, group: GroupId) -> Result<u64, LogError> {
+async fn read(log: &Log, group: GroupId) -> Result<u64, LogError> {
     let (mut from, end) = (Offset(0), log.state(group).unwrap().high_watermark);
     while from < end {
         let out = log.read(group, from, ReadLimits { bytes_max: 64 << 10, end }).await?;
@@ -92,7 +85,7 @@ fn segments(sim: &Sim, group: GroupId) -> Vec<(PathBuf, u64)> {
 }
 
 /// Two replicas whose records are in segments, several of them.
-fn filled_log(sim: &Sim) -> Log<SimRt> {
+fn filled_log(sim: &Sim) -> Log {
     let log = open(sim).unwrap();
     let l = log.clone();
     let filled = sim.block_on(NODE, |rt| async move {
@@ -135,7 +128,7 @@ fn corrupt(sim: &Sim, active: bool, from_end: bool) {
 }
 
 /// Drops the damaged replica and recreates it with the same id once its files are deleted.
-fn rebuild(sim: &Sim, log: &Log<SimRt>) {
+fn rebuild(sim: &Sim, log: &Log) {
     let l = log.clone();
     let made = sim.block_on(NODE, |rt| async move {
         let lsn = l.drop_group(DAMAGED)?;
@@ -169,7 +162,7 @@ fn rebuild(sim: &Sim, log: &Log<SimRt>) {
     assert_eq!(log.replica(DAMAGED).unwrap().members.bytes, Bytes::from_static(b"others"));
 }
 
-fn assert_only_damaged_group_fails(sim: &Sim, log: &Log<SimRt>) {
+fn assert_only_damaged_group_fails(sim: &Sim, log: &Log) {
     let l = log.clone();
     let (damaged, well) = sim
         .block_on(NODE, |_| async move { (read(&l, DAMAGED).await, read(&l, HEALTHY).await) })

@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use millpond_batch::{Builder, Compression};
 use millpond_log::{Appended, GroupConfig, Log, LogConfig, LogStats, ReadLimits};
-use millpond_runtime::{Cores, CoresConfig, GroupId, Offset, Rt, SchedulingClass, ring::RingRt};
+use millpond_runtime::{CoresConfig, GroupId, Offset, Rt, Runtime, RuntimeKind, SchedulingClass};
 use std::{
     cell::Cell,
     path::{Path, PathBuf},
@@ -35,7 +35,7 @@ fn config() -> LogConfig {
 }
 
 /// Appends from `conns` closed-loop tasks. Returns the statistics and the elapsed seconds.
-async fn fill(rt: RingRt, dir: PathBuf, conns: u64, each: u64, len: usize) -> (LogStats, f64) {
+async fn fill(rt: Runtime, dir: PathBuf, conns: u64, each: u64, len: usize) -> (LogStats, f64) {
     let (log, recovered) = Log::open(rt.clone(), dir, config()).await.unwrap();
     assert!(recovered.fresh);
     for group in 1..=GROUPS {
@@ -73,7 +73,7 @@ async fn fill(rt: RingRt, dir: PathBuf, conns: u64, each: u64, len: usize) -> (L
 }
 
 /// Reopens the log and reads everything. Returns the record and byte counts.
-async fn read_back(rt: RingRt, dir: PathBuf) -> (u64, u64) {
+async fn read_back(rt: Runtime, dir: PathBuf) -> (u64, u64) {
     let (log, recovered) = Log::open(rt, dir, config()).await.unwrap();
     assert!(recovered.torn.is_none(), "{recovered:?}");
     let (mut records, mut bytes) = (0, 0);
@@ -98,7 +98,7 @@ async fn read_back(rt: RingRt, dir: PathBuf) -> (u64, u64) {
 
 fn on_one_core<T: Send + 'static, F: Future<Output = T> + 'static>(
     dir: &Path,
-    run: impl Fn(RingRt) -> F + Clone + Send + 'static,
+    run: impl Fn(Runtime) -> F + Clone + Send + 'static,
 ) -> T {
     let config = CoresConfig {
         cpus: vec![None],
@@ -107,7 +107,7 @@ fn on_one_core<T: Send + 'static, F: Future<Output = T> + 'static>(
         seed: 1,
         data_dirs: vec![dir.to_path_buf()],
     };
-    Cores::start(&config, run).unwrap().join().remove(0).unwrap()
+    RuntimeKind::default().start(&config, run).unwrap().join().remove(0).unwrap()
 }
 
 #[test]

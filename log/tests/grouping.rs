@@ -3,10 +3,7 @@
 use bytes::BytesMut;
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
 use millpond_log::{Appended, DiskUse, GroupConfig, Log, LogConfig, LogStats, Lsn};
-use millpond_runtime::{
-    CoreId, GroupId, NodeId, Rt, SchedulingClass,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{CoreId, GroupId, NodeId, Rt, Runtime, SchedulingClass, sim::Sim};
 use std::{cell::Cell, path::PathBuf, rc::Rc, time::Duration};
 
 const NODE: NodeId = NodeId(1);
@@ -18,7 +15,7 @@ fn batch(records: usize) -> BytesMut {
     builder.build(None).unwrap()
 }
 
-fn append(log: &Log<SimRt>, group: GroupId, batch: BytesMut) -> Lsn {
+fn append(log: &Log, group: GroupId, batch: BytesMut) -> Lsn {
     let header = millpond_batch::check(&batch).unwrap();
     match log.append(group, batch, &header, 0).unwrap() {
         Appended::New { lsn, .. } | Appended::Duplicate { lsn, .. } => lsn,
@@ -26,7 +23,7 @@ fn append(log: &Log<SimRt>, group: GroupId, batch: BytesMut) -> Lsn {
 }
 
 /// A log with four groups.
-async fn open(rt: SimRt, config: LogConfig) -> Log<SimRt> {
+async fn open(rt: Runtime, config: LogConfig) -> Log {
     let (log, _) = Log::open(rt, PathBuf::from("/data/core-00"), config).await.unwrap();
     for group in 0..4 {
         let lsn = log.create_group(GroupId(group), GroupConfig::default()).unwrap();
@@ -38,7 +35,7 @@ async fn open(rt: SimRt, config: LogConfig) -> Log<SimRt> {
 /// Counters after 16 producers have appended four batches each, every one as soon as the one before
 /// was synced.
 fn load(seed: u64, records: usize) -> LogStats {
-    let run = move |rt: SimRt| async move {
+    let run = move |rt: Runtime| async move {
         let log =
             open(rt.clone(), LogConfig { disk_reserve_bytes: 0, ..LogConfig::default() }).await;
         let running = Rc::new(Cell::new(16));
@@ -79,7 +76,7 @@ fn large_batches_share_syncs_as_small_ones_do() {
 /// makes progress.
 #[test]
 fn producers_waiting_for_capacity_are_served_fairly() {
-    let run = |rt: SimRt| async move {
+    let run = |rt: Runtime| async move {
         let config = LogConfig {
             journal_file_bytes: 1 << 20,
             journal_files_max: 4,

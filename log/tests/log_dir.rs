@@ -8,7 +8,7 @@ use millpond_log::{
 };
 use millpond_runtime::{
     CoreId, GroupId, NodeId, Offset, Rt,
-    sim::{DiskFault, Sim, SimRt},
+    sim::{DiskFault, Sim},
 };
 use std::{
     path::{Path, PathBuf},
@@ -46,7 +46,7 @@ fn the_largest_timestamp_of_older_batches_is_computed() {
     const NOW: i64 = 1_700_000_000_000;
     let sim = Sim::new(5);
     let log = log_with(&sim, 0);
-    let find = |log: &Log<SimRt>| {
+    let find = |log: &Log| {
         let log = log.clone();
         sim.block_on(NODE, |_| async move { log.offset_for_time(GROUP, NOW + 1).await })
             .unwrap()
@@ -112,7 +112,7 @@ fn records_without_a_timestamp_cost_lookups_nothing() {
     assert_eq!(disk.bytes_read(), before);
 }
 
-async fn append(log: &Log<SimRt>, value: &[u8]) -> Result<Offset, LogError> {
+async fn append(log: &Log, value: &[u8]) -> Result<Offset, LogError> {
     let batch = batch(value);
     let header = millpond_batch::check(&batch).unwrap();
     match log.append(GROUP, batch, &header, 1_700_000_000_000)? {
@@ -121,7 +121,7 @@ async fn append(log: &Log<SimRt>, value: &[u8]) -> Result<Offset, LogError> {
     }
 }
 
-fn open(sim: &Sim, config: LogConfig) -> Result<(Log<SimRt>, Recovered), LogError> {
+fn open(sim: &Sim, config: LogConfig) -> Result<(Log, Recovered), LogError> {
     sim.block_on(NODE, |rt| Log::open(rt, PathBuf::from(LOG_DIR), config)).unwrap()
 }
 
@@ -131,7 +131,7 @@ fn power_cut(sim: &Sim) {
 }
 
 /// Returns a log with one group and `n` synced records.
-fn log_with(sim: &Sim, n: usize) -> Log<SimRt> {
+fn log_with(sim: &Sim, n: usize) -> Log {
     let (log, recovered) = open(sim, config()).unwrap();
     assert!(recovered.fresh);
     let l = log.clone();
@@ -582,7 +582,7 @@ fn spare_file_with_two_names_is_used_once() {
 }
 
 /// Returns a log in the middle of compacting many sealed segments.
-fn log_in_compaction(sim: &Sim) -> Log<SimRt> {
+fn log_in_compaction(sim: &Sim) -> Log {
     let config = LogConfig {
         flush_threshold_bytes: 4 << 10,
         maintain_every: Duration::from_secs(3600),
@@ -654,7 +654,7 @@ fn trash(sim: &Sim) -> Vec<u64> {
 }
 
 /// Returns a log whose group has flushed about 60 KiB to one segment.
-fn log_with_a_segment(sim: &Sim) -> Log<SimRt> {
+fn log_with_a_segment(sim: &Sim) -> Log {
     let (log, _) = open(sim, config_of_trash()).unwrap();
     let l = log.clone();
     let filled = sim.block_on(NODE, |_| async move {
@@ -680,7 +680,7 @@ fn config_of_trash() -> LogConfig {
     }
 }
 
-fn drop_it(sim: &Sim, log: &Log<SimRt>) {
+fn drop_it(sim: &Sim, log: &Log) {
     let l = log.clone();
     sim.block_on(NODE, |_| async move { l.synced(l.drop_group(GROUP)?).await }).unwrap().unwrap();
     sim.run_until(|| group_files(sim).is_empty(), Duration::from_secs(1)).unwrap();

@@ -14,8 +14,8 @@ use millpond_log::{
     ReplicaState,
 };
 use millpond_runtime::{
-    GroupId, Index, NodeId, Offset, Rt, Term,
-    sim::{FaultPlan, Sim, SimConfig, SimRt},
+    GroupId, Index, NodeId, Offset, Rt, Runtime, Term,
+    sim::{FaultPlan, Sim, SimConfig},
 };
 use std::{
     cell::{Cell, RefCell},
@@ -126,8 +126,8 @@ fn entry(model: &Model, index: u64, term: u64, kind: EntryKind, fill: usize) -> 
 
 /// Drives the log as Raft would, until a crash or the last step.
 async fn run_workload(
-    rt: SimRt,
-    log: Log<SimRt>,
+    rt: Runtime,
+    log: Log,
     history: Rc<History>,
     steps: u64,
 ) -> Result<(), LogError> {
@@ -242,7 +242,7 @@ fn if_accepted(put: Result<Lsn, LogError>, then: impl FnOnce(Lsn)) -> Result<(),
 }
 
 /// Asserts that the log's state matches the model.
-fn check(log: &Log<SimRt>, model: &Model, found: &ReplicaState) {
+fn check(log: &Log, model: &Model, found: &ReplicaState) {
     assert_eq!(
         (found.hard, &found.members, found.last_index.0),
         (model.hard, &model.members, model.last())
@@ -285,7 +285,7 @@ fn check(log: &Log<SimRt>, model: &Model, found: &ReplicaState) {
 }
 
 /// All batches that readers see.
-async fn read(log: &Log<SimRt>) -> Vec<Bytes> {
+async fn read(log: &Log) -> Vec<Bytes> {
     let end = log.state(GROUP).unwrap().high_watermark;
     let (mut from, mut all) = (Offset(0), Vec::new());
     while from < end {
@@ -300,7 +300,7 @@ async fn read(log: &Log<SimRt>) -> Vec<Bytes> {
 }
 
 /// All entries up to `upto`, by their index, in pieces.
-async fn read_by_index(log: &Log<SimRt>, upto: u64, bytes_max: usize) -> Vec<Entry> {
+async fn read_by_index(log: &Log, upto: u64, bytes_max: usize) -> Vec<Entry> {
     let mut all: Vec<Entry> = Vec::new();
     while (all.len() as u64) < upto {
         let next = Index(all.len() as u64 + 1);
@@ -317,7 +317,7 @@ async fn read_by_index(log: &Log<SimRt>, upto: u64, bytes_max: usize) -> Vec<Ent
 }
 
 /// Checks term end offsets and the terms of committed records against the model.
-async fn check_ends(log: &Log<SimRt>, model: &Model, committed: u64) {
+async fn check_ends(log: &Log, model: &Model, committed: u64) {
     let end = committed
         .checked_sub(1)
         .map_or(Offset(0), |last| next_offset(&model.entries[last as usize]));
@@ -350,7 +350,7 @@ async fn check_ends(log: &Log<SimRt>, model: &Model, committed: u64) {
 }
 
 /// Returns the position in the history of the recovered state.
-fn find(history: &History, log: &Log<SimRt>) -> usize {
+fn find(history: &History, log: &Log) -> usize {
     let found = log.replica(GROUP).expect("the group was synced");
     let states = history.states.borrow();
     let fits = |model: &Model| {
@@ -368,14 +368,14 @@ fn find(history: &History, log: &Log<SimRt>) -> usize {
     at
 }
 
-fn create(log: &Log<SimRt>, kept: GroupConfig, members: Bytes, first: Model) -> (Lsn, Model) {
+fn create(log: &Log, kept: GroupConfig, members: Bytes, first: Model) -> (Lsn, Model) {
     (log.create_replica(GROUP, kept, members).unwrap(), first)
 }
 
 /// Creates an unreplicated group, appends some entries and converts it to a replica.
 fn create_from_unreplicated(
     sim: &Sim,
-    log: &Log<SimRt>,
+    log: &Log,
     kept: GroupConfig,
     mut model: Model,
     history: &History,
@@ -497,7 +497,7 @@ fn uncommitted_entries_do_not_pin_the_journal() {
         PathBuf::from("/data/core-00"),
         10 * config.journal_file_bytes * config.journal_files_max as u64,
     );
-    let open = |rt: SimRt| Log::open(rt, log_dir.clone(), config.clone());
+    let open = |rt: Runtime| Log::open(rt, log_dir.clone(), config.clone());
     let (log, _) = sim.block_on(NODE, open).unwrap().unwrap();
     let kept = GroupConfig { retention_ms: None, ..GroupConfig::default() };
     let members = Members { index: Index(0), bytes: Bytes::from_static(b"1 2 3") };
@@ -511,7 +511,7 @@ fn uncommitted_entries_do_not_pin_the_journal() {
     }
     let other = entry(&Model::default(), 1, 1, EntryKind::Batch, 3_000).payload;
     let header = Header { producer_id: -1, ..Header::parse(&other).unwrap() };
-    let flood = |log: Log<SimRt>, other: Bytes| async move {
+    let flood = |log: Log, other: Bytes| async move {
         for _ in 0..bytes / other.len() as u64 {
             log.wait_for_capacity().await;
             let done = log.append(OTHER, other.to_vec().as_slice().into(), &header, 0).unwrap();

@@ -14,8 +14,8 @@ use millpond_log::{
     ReadLimits, Received, Snapshot,
 };
 use millpond_runtime::{
-    GroupId, Index, NodeId, Offset, Rt, SchedulingClass, Term,
-    sim::{FaultPlan, Sim, SimConfig, SimRt},
+    GroupId, Index, NodeId, Offset, Rt, Runtime, SchedulingClass, Term,
+    sim::{FaultPlan, Sim, SimConfig},
 };
 use std::{
     cell::{Cell, RefCell},
@@ -113,7 +113,7 @@ fn entry(index: u64, base_offset: Offset, term: u64, kind: EntryKind, fill: usiz
 }
 
 /// Everything that is retained up to `end`, as readers see it, by its offset.
-async fn read(log: &Log<SimRt>, end: Offset) -> BTreeMap<u64, Bytes> {
+async fn read(log: &Log, end: Offset) -> BTreeMap<u64, Bytes> {
     let (mut from, mut all) = (log.state(GROUP).unwrap().start_offset, BTreeMap::new());
     while from < end {
         let out = log
@@ -131,7 +131,7 @@ async fn read(log: &Log<SimRt>, end: Offset) -> BTreeMap<u64, Bytes> {
 }
 
 /// Appends an entry, waiting for capacity.
-async fn put(rt: &SimRt, log: &Log<SimRt>, entry: Entry) -> Result<(), LogError> {
+async fn put(rt: &Runtime, log: &Log, entry: Entry) -> Result<(), LogError> {
     loop {
         log.wait_for_capacity().await;
         match log.append_entry(GROUP, entry.clone(), 0) {
@@ -142,7 +142,7 @@ async fn put(rt: &SimRt, log: &Log<SimRt>, entry: Entry) -> Result<(), LogError>
     }
 }
 
-async fn persist_hard_state(rt: &SimRt, log: &Log<SimRt>, hard: HardState) -> Result<(), LogError> {
+async fn persist_hard_state(rt: &Runtime, log: &Log, hard: HardState) -> Result<(), LogError> {
     loop {
         match log.set_hard_state(GROUP, hard) {
             Ok(lsn) => return log.synced(lsn).await,
@@ -166,8 +166,8 @@ struct Sent {
 /// Appends, commits and trims on the source, then takes a snapshot and reads it during further
 /// trims.
 async fn advance_source(
-    rt: SimRt,
-    log: Log<SimRt>,
+    rt: Runtime,
+    log: Log,
     reference: Rc<RefCell<ReferenceLog>>,
     piece: usize,
 ) -> Sent {
@@ -266,7 +266,7 @@ struct Expected {
     done: Cell<bool>,
 }
 
-async fn receive(log: &Log<SimRt>, sent: &Sent, piece: usize) -> Result<Received<SimRt>, LogError> {
+async fn receive(log: &Log, sent: &Sent, piece: usize) -> Result<Received, LogError> {
     let mut receiving = log.receive(GROUP, sent.manifest.clone()).await?;
     assert!(
         matches!(log.receive(GROUP, sent.manifest.clone()).await, Err(LogError::Full { .. })),
@@ -283,8 +283,8 @@ async fn receive(log: &Log<SimRt>, sent: &Sent, piece: usize) -> Result<Received
 /// Runs one incarnation of the target: checks the recovered state and installs the snapshot if
 /// needed.
 async fn run_target(
-    rt: SimRt,
-    log: Log<SimRt>,
+    rt: Runtime,
+    log: Log,
     sent: Rc<Sent>,
     expected: Rc<Expected>,
     reference: Rc<RefCell<ReferenceLog>>,
@@ -369,7 +369,7 @@ async fn run_target(
 }
 
 /// Asserts that startup leaves at most one directory per group.
-async fn check_names(rt: &SimRt) {
+async fn check_names(rt: &Runtime) {
     let names = rt.list(Path::new(LOG_DIR).join("groups").as_path()).await.unwrap();
     for group in [GROUP, OTHER] {
         let of = |name: &&String| name.split('.').next() == Some(&group.0.to_string());
@@ -378,7 +378,7 @@ async fn check_names(rt: &SimRt) {
 }
 
 /// Continuously checks that the high watermark never decreases and that reads match the source.
-fn watch(rt: &SimRt, log: &Log<SimRt>, sent: &Rc<Sent>, expected: &Rc<Expected>) {
+fn watch(rt: &Runtime, log: &Log, sent: &Rc<Sent>, expected: &Rc<Expected>) {
     expected.seen.set(log.state(GROUP).unwrap().high_watermark);
     let observer = Rc::clone(expected);
     log.on_advance(move |advances| {
@@ -420,7 +420,7 @@ fn watch(rt: &SimRt, log: &Log<SimRt>, sent: &Rc<Sent>, expected: &Rc<Expected>)
     });
 }
 
-fn check_old(log: &Log<SimRt>, sent: &Sent, expected: &Expected) {
+fn check_old(log: &Log, sent: &Sent, expected: &Expected) {
     let (entries, hard) = expected.old.borrow().clone();
     let found = log.replica(GROUP).unwrap();
     assert_eq!((found.hard, found.last_index.0), (hard, entries.len() as u64));
@@ -438,7 +438,7 @@ fn check_old(log: &Log<SimRt>, sent: &Sent, expected: &Expected) {
 }
 
 /// Asserts that the target matches the source.
-async fn check_new(log: &Log<SimRt>, sent: &Sent) {
+async fn check_new(log: &Log, sent: &Sent) {
     let m = &sent.manifest;
     let found = log.replica(GROUP).unwrap();
     if found.last_index == m.index {
@@ -532,7 +532,7 @@ fn any_header() -> Header {
 }
 
 /// Fills the other group's log for a while, so that journal files are used again.
-async fn flood(rt: &SimRt, log: &Log<SimRt>) {
+async fn flood(rt: &Runtime, log: &Log) {
     for _ in 0..rt.rand() % 6 {
         log.wait_for_capacity().await;
         let other = entry(1, Offset(0), 1, EntryKind::Batch, 900);
@@ -543,8 +543,8 @@ async fn flood(rt: &SimRt, log: &Log<SimRt>) {
 
 /// Gives the target a prefix of the log and some divergent entries.
 async fn prepare(
-    rt: SimRt,
-    log: Log<SimRt>,
+    rt: Runtime,
+    log: Log,
     reference: Rc<RefCell<ReferenceLog>>,
     expected: Rc<Expected>,
 ) {
@@ -609,7 +609,7 @@ async fn prepare(
     log.check();
 }
 
-fn open(sim: &Sim, node: NodeId, config: &LogConfig) -> Log<SimRt> {
+fn open(sim: &Sim, node: NodeId, config: &LogConfig) -> Log {
     let opened =
         sim.block_on(node, |rt| Log::open(rt, PathBuf::from(LOG_DIR), config.clone())).unwrap();
     let (log, _) = opened.unwrap_or_else(|e| panic!("open failed: {e}"));

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, Header, Marker, Producer};
 use millpond_log::{Aborted, Entry, EntryKind, Log};
-use millpond_runtime::{GroupId, Offset, sim::SimRt};
+use millpond_runtime::{GroupId, Offset};
 use std::collections::BTreeMap;
 
 const IDS: std::ops::RangeInclusive<i64> = 2..=4;
@@ -68,7 +68,7 @@ pub(crate) fn history(entries: &[Entry]) -> History {
 
 /// Asserts that the log's transaction state matches `entries`, its complete history. A log with
 /// compacted segments may have forgotten the oldest aborted transactions.
-pub(crate) fn check(log: &Log<SimRt>, group: GroupId, entries: &[Entry], is_compacted: bool) {
+pub(crate) fn check(log: &Log, group: GroupId, entries: &[Entry], is_compacted: bool) {
     let History { open, ended, mut aborted } = history(entries);
     for id in IDS {
         let known = log.producer(group, id);

@@ -49,7 +49,9 @@ use crate::{
 };
 use futures_lite::future::or;
 use millpond_log::Log;
-use millpond_runtime::{FxHashMap, FxHashSet, GroupId, Index, NodeId, Rt, SchedulingClass, Term};
+use millpond_runtime::{
+    FxHashMap, FxHashSet, GroupId, Index, NodeId, Rt, Runtime, SchedulingClass, Term,
+};
 use raft::eraftpb::Entry;
 use std::{
     cell::{Cell, RefCell},
@@ -63,12 +65,12 @@ const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Replicas by group. A hash map, because every message needs a lookup and a tree of thousands
 /// would miss the CPU cache.
-type Replicas<R> = FxHashMap<GroupId, Box<Replica<R>>>;
+type Replicas = FxHashMap<GroupId, Box<Replica>>;
 
 /// The environment and the components of a driver.
-struct Inner<R: Rt> {
-    rt: R,
-    log: Log<R>,
+struct Inner {
+    rt: Runtime,
+    log: Log,
     config: RaftConfig,
     logger: slog::Logger,
     /// See [`crate::wire::Frame::incarnation`].
@@ -78,7 +80,7 @@ struct Inner<R: Rt> {
     has_work: Notify,
     counters: Cell<Counters>,
 
-    replicas: RefCell<Replicas<R>>,
+    replicas: RefCell<Replicas>,
     health: RefCell<Health>,
     /// The groups whose store is building. Outlives restarts of their replicas.
     building: RefCell<FxHashSet<GroupId>>,
@@ -87,25 +89,25 @@ struct Inner<R: Rt> {
     queues: SendQueues,
     syncs: SyncQueue,
     unannounced: UnannouncedCommits,
-    outgoing_snapshots: RefCell<OutgoingSnapshots<R>>,
+    outgoing_snapshots: RefCell<OutgoingSnapshots>,
     incoming_snapshots: IncomingSnapshots,
     throttle: Throttle,
     callbacks: Callbacks,
 }
 
 /// Driver of all Raft groups on one core. Cheap to clone.
-pub struct Driver<R: Rt>(Rc<Inner<R>>);
+pub struct Driver(Rc<Inner>);
 
-impl<R: Rt> Clone for Driver<R> {
+impl Clone for Driver {
     fn clone(&self) -> Self {
         Self(Rc::clone(&self.0))
     }
 }
 
-impl<R: Rt> Driver<R> {
+impl Driver {
     /// Starts a driver without groups on this core's log. Its tasks run until [`Driver::stop`].
     #[must_use]
-    pub fn start(rt: R, log: Log<R>, config: RaftConfig) -> Self {
+    pub fn start(rt: Runtime, log: Log, config: RaftConfig) -> Self {
         let inner = Inner {
             rt: rt.clone(),
             log,
@@ -162,7 +164,7 @@ impl<R: Rt> Driver<R> {
 
     /// Returns the runtime.
     #[must_use]
-    pub fn rt(&self) -> &R {
+    pub fn rt(&self) -> &Runtime {
         &self.0.rt
     }
 
@@ -187,7 +189,7 @@ impl<R: Rt> Driver<R> {
     }
 
     /// Runs `action` on a replica, then processes Raft's resulting `Ready`.
-    fn with<T>(&self, group: GroupId, action: impl FnOnce(&mut Replica<R>) -> T) -> Option<T> {
+    fn with<T>(&self, group: GroupId, action: impl FnOnce(&mut Replica) -> T) -> Option<T> {
         let mut replicas = self.0.replicas.borrow_mut();
         let replica = replicas.get_mut(&group)?;
         let led = replica.is_leader();
@@ -258,7 +260,7 @@ impl<R: Rt> Driver<R> {
     }
 
     /// Returns the sorted ids of the groups whose local replica satisfies `which`.
-    fn groups(&self, which: impl Fn(&Replica<R>) -> bool) -> Vec<GroupId> {
+    fn groups(&self, which: impl Fn(&Replica) -> bool) -> Vec<GroupId> {
         let replicas = self.0.replicas.borrow();
         let mut groups: Vec<GroupId> = replicas
             .iter()

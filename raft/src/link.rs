@@ -48,8 +48,8 @@ pub enum LinkError {
 ///
 /// `dial` supplies the address and the handshake. The task ends when it returns `None` or the
 /// driver stops.
-pub fn link<R: Rt>(
-    driver: &Driver<R>,
+pub fn link(
+    driver: &Driver,
     to: NodeId,
     dial: impl Fn() -> Option<(SocketAddr, Handshake)> + 'static,
 ) {
@@ -57,14 +57,14 @@ pub fn link<R: Rt>(
     driver.rt().spawn("raft link", SchedulingClass::Serve, async move { link.run().await });
 }
 
-struct Link<R: Rt> {
-    driver: Driver<R>,
+struct Link {
+    driver: Driver,
     queue: Rc<Queue>,
     to: NodeId,
     dial: Box<dyn Fn() -> Option<(SocketAddr, Handshake)>>,
 }
 
-impl<R: Rt> Link<R> {
+impl Link {
     async fn run(&self) {
         let rt = self.driver.rt();
         while let Some((at, handshake)) = (self.dial)().filter(|_| !self.driver.is_stopping()) {
@@ -193,12 +193,12 @@ fn timed_out(doing: &str) -> IoError {
 ///
 /// `buf` holds the bytes already received. `driver_of` returns the driver of the requested log
 /// directory, or `None` to reject the peer. `respond` sends the handshake response.
-pub async fn accept<R: Rt>(
+pub async fn accept(
     read: &mut impl ConnRead,
     respond: impl AsyncFnOnce(Bytes) -> Result<(), IoError>,
     mut buf: BytesMut,
     (cluster, me): (u64, NodeId),
-    driver_of: impl Fn(&Handshake) -> Option<Driver<R>>,
+    driver_of: impl Fn(&Handshake) -> Option<Driver>,
 ) -> Result<(), LinkError> {
     if !fill(read, &mut buf, HANDSHAKE_BYTES).await? {
         return Ok(());

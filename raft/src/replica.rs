@@ -32,7 +32,7 @@ use crate::{
 use heartbeats::HeartbeatFilter;
 use lease::Lease;
 use millpond_log::{HardState, Log, Lsn};
-use millpond_runtime::{GroupId, Index, Nanos, NodeId, Rt, Term};
+use millpond_runtime::{GroupId, Index, Nanos, NodeId, Term};
 use raft::{Raft, RawNode, StateRole, eraftpb::Message};
 use reads::Reads;
 use slog::Logger;
@@ -45,13 +45,13 @@ const UNKNOWN_SENDERS_MAX: usize = 64;
 type LeaderInfo = (RaftId, Term, Option<NodeId>);
 
 /// The local replica of one Raft group.
-pub(crate) struct Replica<R: Rt> {
+pub(crate) struct Replica {
     group: GroupId,
     members: Membership,
     /// Nodes of senders that are not known members: a lagging replica must respond to a leader
     /// missing from its membership.
     unknown_senders: BTreeMap<RaftId, NodeId>,
-    raw: RawNode<Storage<R>>,
+    raw: RawNode<Storage>,
     /// The hard state last appended to the journal, possibly not yet synced.
     hard: HardState,
     /// The last entry applied.
@@ -90,10 +90,10 @@ pub(crate) struct Replica<R: Rt> {
     timeout_override: Option<(u64, usize)>,
 }
 
-impl<R: Rt> Replica<R> {
+impl Replica {
     /// Opens the replica stored in the log.
     pub(crate) fn open(
-        log: &Log<R>,
+        log: &Log,
         group: GroupId,
         config: &raft::Config,
         seed: u64,
@@ -135,7 +135,7 @@ impl<R: Rt> Replica<R> {
 
     /// Runs `action` on the Raft node, then restores the deterministic election timeout in case
     /// Raft drew a random one.
-    pub(crate) fn with_raft<T>(&mut self, action: impl FnOnce(&mut RawNode<Storage<R>>) -> T) -> T {
+    pub(crate) fn with_raft<T>(&mut self, action: impl FnOnce(&mut RawNode<Storage>) -> T) -> T {
         let result = action(&mut self.raw);
         self.set_election_timeout();
         result
@@ -197,11 +197,11 @@ impl<R: Rt> Replica<R> {
     }
 
     /// Returns Raft's state for reading. Changes go through [`Self::with_raft`].
-    pub(crate) fn raft(&self) -> &Raft<Storage<R>> {
+    pub(crate) fn raft(&self) -> &Raft<Storage> {
         &self.raw.raft
     }
 
-    pub(crate) fn storage(&self) -> &Storage<R> {
+    pub(crate) fn storage(&self) -> &Storage {
         self.raw.store()
     }
 

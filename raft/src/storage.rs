@@ -25,8 +25,8 @@ const FETCHES_MAX: usize = 4;
 const FETCH_BYTES: usize = 1 << 20;
 
 /// Implementation of `raft::Storage` for one replica.
-pub struct Storage<R: Rt> {
-    log: Log<R>,
+pub struct Storage {
+    log: Log,
     group: GroupId,
     state: RaftState,
     catch_up: RefCell<CatchUp>,
@@ -79,11 +79,11 @@ struct CatchUp {
     wants_snapshot: bool,
 }
 
-impl<R: Rt> Storage<R> {
+impl Storage {
     /// Creates the storage for the replica state `found`, and returns it with the initial
     /// membership and commit index.
     pub fn new(
-        log: Log<R>,
+        log: Log,
         group: GroupId,
         found: &ReplicaState,
     ) -> std::result::Result<(Self, Membership, Index), OpenError> {
@@ -252,7 +252,7 @@ pub fn to_log(entry: Entry) -> log::Entry {
     }
 }
 
-impl<R: Rt> raft::Storage for Storage<R> {
+impl raft::Storage for Storage {
     fn initial_state(&self) -> Result<RaftState> {
         Ok(self.state.clone())
     }

@@ -7,7 +7,7 @@
 //! does the waiting; the controller and the limiters under it are pure.
 
 use crate::config::RaftConfig;
-use millpond_runtime::{Nanos, Rt};
+use millpond_runtime::{Nanos, Rt, Runtime};
 use std::{cell::RefCell, collections::VecDeque, time::Duration};
 
 /// The full rate, in steps.
@@ -56,7 +56,7 @@ impl Throttle {
 
     /// Waits until `bytes` may be sent, in FIFO order and following rate changes. Unthrottled
     /// traffic does not count against the limit.
-    pub(crate) async fn admit_entries(&self, rt: &impl Rt, config: &RaftConfig, bytes: usize) {
+    pub(crate) async fn admit_entries(&self, rt: &Runtime, config: &RaftConfig, bytes: usize) {
         let _first = self.entries_order.lock().await;
         loop {
             let rate = self.rate.borrow_mut().allowed(config.catch_up_bytes_per_second);
@@ -74,7 +74,7 @@ impl Throttle {
     }
 
     /// Waits until the rate limit allows sending `bytes`.
-    pub(crate) async fn admit_chunk(&self, rt: &impl Rt, config: &RaftConfig, bytes: usize) {
+    pub(crate) async fn admit_chunk(&self, rt: &Runtime, config: &RaftConfig, bytes: usize) {
         let wait = self.snapshots.borrow_mut().wait(rt.mono(), bytes, self.snapshot_rate(config));
         if wait > 0 {
             rt.sleep(Duration::from_nanos(wait)).await;

@@ -6,8 +6,8 @@ use millpond_batch::Header;
 use millpond_log::{Log, LogConfig};
 use millpond_raft::{Counters, Driver, RaftConfig};
 use millpond_runtime::{
-    GroupId, NodeId, Rt,
-    sim::{FaultPlan, Sim, SimConfig, SimRt},
+    GroupId, NodeId, Rt, Runtime,
+    sim::{FaultPlan, Sim, SimConfig},
 };
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -16,7 +16,7 @@ const BATCH_BYTES: usize = 64 << 10;
 /// Time limit for catching up.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-type Nodes = Rc<RefCell<BTreeMap<NodeId, (Log<SimRt>, Driver<SimRt>)>>>;
+type Nodes = Rc<RefCell<BTreeMap<NodeId, (Log, Driver)>>>;
 
 struct Cluster {
     sim: Sim,
@@ -60,7 +60,7 @@ impl Cluster {
     /// Writes `bytes` in batches a few milliseconds apart.
     fn write(&self, leader: NodeId, bytes: usize) {
         let driver = self.nodes.borrow()[&leader].1.clone();
-        let write = |rt: SimRt| async move {
+        let write = |rt: Runtime| async move {
             for _ in 0..bytes / BATCH_BYTES {
                 let batch = batch(&[7; BATCH_BYTES - 200]);
                 let header = Header::parse(&batch).unwrap();

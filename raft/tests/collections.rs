@@ -5,18 +5,14 @@ use crate::support::{NODES, Setup, id};
 use millpond_batch::{Builder, Compression, Header, Record};
 use millpond_log::{DiskUse, Floor, GroupConfig, Log};
 use millpond_raft::{Driver, Membership, ProposeError};
-use millpond_runtime::{
-    CoreId, GroupId, NodeId, Offset, Rt,
-    limits::ENTRY_BYTES_MAX,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{CoreId, GroupId, NodeId, Offset, Rt, limits::ENTRY_BYTES_MAX, sim::Sim};
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 const GROUP: GroupId = GroupId(1);
 const SECOND: Duration = Duration::from_secs(1);
 const LARGEST: usize = ENTRY_BYTES_MAX - 100;
 
-type Node = (Log<SimRt>, Driver<SimRt>);
+type Node = (Log, Driver);
 
 struct Cluster {
     sim: Sim,
@@ -75,11 +71,11 @@ impl Cluster {
         self.sim.run_until(done, SECOND * 120).unwrap();
     }
 
-    fn log(&self, node: NodeId) -> Log<SimRt> {
+    fn log(&self, node: NodeId) -> Log {
         self.nodes.borrow()[&node].0.clone()
     }
 
-    fn driver(&self, node: NodeId) -> Driver<SimRt> {
+    fn driver(&self, node: NodeId) -> Driver {
         self.nodes.borrow()[&node].1.clone()
     }
 

@@ -6,7 +6,7 @@ use millpond_log::LogConfig;
 use millpond_raft::{Driver, ProposeError};
 use millpond_runtime::{
     GroupId,
-    sim::{FaultPlan, Sim, SimConfig, SimRt},
+    sim::{FaultPlan, Sim, SimConfig},
 };
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
@@ -18,7 +18,7 @@ fn leader_with_full_disk_returns_disk_full() {
         log: LogConfig { disk_reserve_bytes: 1 << 60, ..LogConfig::default() },
         ..Setup::default()
     };
-    let drivers: Rc<RefCell<Vec<Driver<SimRt>>>> = Rc::default();
+    let drivers: Rc<RefCell<Vec<Driver>>> = Rc::default();
     for node in NODES {
         let drivers = Rc::clone(&drivers);
         setup.boot(&sim, node, move |_, driver| drivers.borrow_mut().push(driver));

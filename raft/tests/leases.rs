@@ -6,7 +6,7 @@ use millpond_batch::Header;
 use millpond_raft::{Driver, RaftConfig};
 use millpond_runtime::{
     GroupId, NodeId, Rt, SchedulingClass,
-    sim::{FaultPlan, Sim, SimConfig, SimRt},
+    sim::{FaultPlan, Sim, SimConfig},
 };
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -14,7 +14,7 @@ const GROUP: GroupId = GroupId(1);
 /// Polling interval.
 const STEP: Duration = Duration::from_millis(5);
 
-type Drivers = Rc<RefCell<BTreeMap<NodeId, Driver<SimRt>>>>;
+type Drivers = Rc<RefCell<BTreeMap<NodeId, Driver>>>;
 
 struct Cluster {
     sim: Sim,
@@ -65,7 +65,7 @@ impl Cluster {
         *self.leaders().first().expect("a leader exists")
     }
 
-    fn driver(&self, node: NodeId) -> Driver<SimRt> {
+    fn driver(&self, node: NodeId) -> Driver {
         self.drivers.borrow()[&node].clone()
     }
 

@@ -8,14 +8,14 @@ use millpond_raft::{
 };
 use millpond_runtime::{
     CoreId, GroupId, NodeId, Rt,
-    sim::{FaultPlan, Sim, SimConfig, SimRt},
+    sim::{FaultPlan, Sim, SimConfig},
 };
 use raft::eraftpb::{Message, MessageType};
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 const GROUPS: u64 = 3_000;
 
-type Drivers = Rc<RefCell<BTreeMap<NodeId, Driver<SimRt>>>>;
+type Drivers = Rc<RefCell<BTreeMap<NodeId, Driver>>>;
 
 fn groups() -> impl Iterator<Item = GroupId> {
     (1..=GROUPS).map(GroupId)
@@ -157,7 +157,7 @@ fn busy_group_sends_few_heartbeats() {
     let cluster = Cluster::quiescent(10);
     let node = cluster.busiest();
     let (driver, group) = (cluster.drivers.borrow()[&node].clone(), cluster.leads(node)[0]);
-    let write = |driver: Driver<SimRt>| async move {
+    let write = |driver: Driver| async move {
         let rt = driver.rt().clone();
         let (began, mut entries) = (rt.mono(), 0);
         while rt.mono() - began < 10_000_000_000 {

@@ -7,7 +7,7 @@ use millpond_log::{GroupConfig, Log, LogConfig};
 use millpond_raft::{Driver, RaftConfig};
 use millpond_runtime::{
     GroupId, NodeId, Offset,
-    sim::{FaultPlan, Sim, SimConfig, SimRt},
+    sim::{FaultPlan, Sim, SimConfig},
 };
 use std::{
     cell::{Cell, RefCell},
@@ -19,7 +19,7 @@ use std::{
 /// The node that falls behind.
 const LAGGING: NodeId = NodeId(3);
 
-type Nodes = Rc<RefCell<BTreeMap<NodeId, (Log<SimRt>, Driver<SimRt>)>>>;
+type Nodes = Rc<RefCell<BTreeMap<NodeId, (Log, Driver)>>>;
 
 struct Cluster {
     sim: Sim,

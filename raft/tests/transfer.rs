@@ -6,7 +6,7 @@ use millpond_batch::Header;
 use millpond_raft::Driver;
 use millpond_runtime::{
     GroupId, NodeId,
-    sim::{FaultPlan, Sim, SimConfig, SimRt},
+    sim::{FaultPlan, Sim, SimConfig},
 };
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -14,7 +14,7 @@ const GROUP: GroupId = GroupId(1);
 /// Well below the election timeout.
 const SOON: Duration = Duration::from_millis(100);
 
-type Drivers = Rc<RefCell<BTreeMap<NodeId, Driver<SimRt>>>>;
+type Drivers = Rc<RefCell<BTreeMap<NodeId, Driver>>>;
 
 struct Cluster {
     sim: Sim,
@@ -47,12 +47,12 @@ impl Cluster {
             .0
     }
 
-    fn driver(&self, node: NodeId) -> Driver<SimRt> {
+    fn driver(&self, node: NodeId) -> Driver {
         self.drivers.borrow()[&node].clone()
     }
 }
 
-fn propose(driver: &Driver<SimRt>) -> Result<millpond_raft::Proposed, millpond_raft::ProposeError> {
+fn propose(driver: &Driver) -> Result<millpond_raft::Proposed, millpond_raft::ProposeError> {
     let batch = batch(b"value");
     let header = Header::parse(&batch).unwrap();
     driver.propose(GROUP, batch, &header)

@@ -28,7 +28,7 @@ use millpond_node::{
     startup::{disk_generation, identity, join, load_catalog, open_log_dirs, rejoin, report},
 };
 use millpond_runtime::{
-    CoreId, Nanos, Rt, SchedulingClass,
+    CoreId, Nanos, Rt, Runtime, SchedulingClass,
     mailbox::{Receiver, Sender},
     rt::timeout,
 };
@@ -44,21 +44,21 @@ const WRITE_WITHIN: Duration = Duration::from_secs(2);
 const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 
 /// Startup arguments of a core.
-pub struct Start<R: Rt> {
+pub struct Start {
     /// Node configuration.
     pub config: Arc<NodeConfig>,
     /// State shared by the cores and the control thread.
     pub shared: Arc<Shared>,
     /// Receiver of calls from other cores.
-    pub calls: Receiver<Call<R>>,
+    pub calls: Receiver<Call>,
     /// Senders to every core, indexed by core number.
-    pub mesh: Vec<Sender<Call<R>>>,
+    pub mesh: Vec<Sender<Call>>,
     /// Time that this core has been busy, in ns.
-    pub busy: fn(&R) -> Nanos,
+    pub busy: fn(&Runtime) -> Nanos,
 }
 
 /// Runs a core from its start until the node has stopped.
-pub async fn run<R: Rt>(rt: R, start: Start<R>) -> Result<(), StartFailed> {
+pub async fn run(rt: Runtime, start: Start) -> Result<(), StartFailed> {
     let shared = Arc::clone(&start.shared);
     let done = lifecycle(rt, start).await;
     if done.is_err() {
@@ -68,7 +68,7 @@ pub async fn run<R: Rt>(rt: R, start: Start<R>) -> Result<(), StartFailed> {
     done
 }
 
-async fn lifecycle<R: Rt>(rt: R, start: Start<R>) -> Result<(), StartFailed> {
+async fn lifecycle(rt: Runtime, start: Start) -> Result<(), StartFailed> {
     match begin(rt, start).await? {
         Some(started) => serve(&started).await,
         None => Ok(()),
@@ -76,7 +76,7 @@ async fn lifecycle<R: Rt>(rt: R, start: Start<R>) -> Result<(), StartFailed> {
 }
 
 /// Runs a started core until the node has stopped: the second part of [`run`].
-pub async fn serve<R: Rt>(started: &Started<R>) -> Result<(), StartFailed> {
+pub async fn serve(started: &Started) -> Result<(), StartFailed> {
     let Started { core, frontend, ports, needs_bootstrap_check } = started;
     if *needs_bootstrap_check {
         core.check_bootstrap().await?;
@@ -107,11 +107,11 @@ pub async fn serve<R: Rt>(started: &Started<R>) -> Result<(), StartFailed> {
 }
 
 /// A started core whose listeners are open.
-pub struct Started<R: Rt> {
+pub struct Started {
     /// The core.
-    pub core: Rc<Core<R>>,
+    pub core: Rc<Core>,
     /// The core's frontend.
-    pub frontend: Rc<Frontend<R>>,
+    pub frontend: Rc<Frontend>,
     ports: Ports,
     /// Whether the node bootstraps a cluster and must first check for an existing one.
     needs_bootstrap_check: bool,
@@ -119,7 +119,7 @@ pub struct Started<R: Rt> {
 
 /// Starts a core and opens its listeners: the first part of [`run`], and all that fuzzing the
 /// frontend needs. Returns `None` if shutdown starts first.
-pub async fn begin<R: Rt>(rt: R, start: Start<R>) -> Result<Option<Started<R>>, StartFailed> {
+pub async fn begin(rt: Runtime, start: Start) -> Result<Option<Started>, StartFailed> {
     let Start { config, shared, calls, mesh, busy } = start;
     let me = rt.core();
     let (mut joined, mut initialized, mut needs_bootstrap_check) = (None, false, false);
@@ -190,7 +190,7 @@ async fn recovering(shared: &Shared) -> Option<Identity> {
 
 /// Registers the node and waits a bounded time for it to catch up on metadata. Returns false if
 /// shutdown has started. Core 0 only.
-async fn register<R: Rt>(core: &Rc<Core<R>>, ports: &Ports) -> Result<bool, StartFailed> {
+async fn register(core: &Rc<Core>, ports: &Ports) -> Result<bool, StartFailed> {
     let (result_tx, result_rx) = tokio::sync::oneshot::channel();
     let (here, at) = (Rc::clone(core), ports.clone());
     core.rt.spawn("register", SchedulingClass::Serve, async move {
@@ -222,9 +222,7 @@ pub(crate) struct Ports {
 
 /// Binds this core's sockets, waits for all cores to bind, and starts serving. Returns `None` if
 /// shutdown starts first.
-async fn open_listeners<R: Rt>(
-    core: &Rc<Core<R>>,
-) -> Result<Option<(Rc<Frontend<R>>, Ports)>, StartFailed> {
+async fn open_listeners(core: &Rc<Core>) -> Result<Option<(Rc<Frontend>, Ports)>, StartFailed> {
     let (me, listen) = (core.id().0, core.config.listen);
     let shared = &core.shared;
     let all = if me == 0 {
@@ -261,7 +259,7 @@ async fn open_listeners<R: Rt>(
 }
 
 /// Waits until all cores have drained, then closes this core's log directories.
-async fn close<R: Rt>(core: &Rc<Core<R>>) -> Result<(), StartFailed> {
+async fn close(core: &Rc<Core>) -> Result<(), StartFailed> {
     core.begin_stop();
     core.shared.core_drained();
     core.shared.all_drained(core.cores()).await;

@@ -23,10 +23,9 @@ use millpond_node::{
     startup::recover::SurvivingReplica,
 };
 use millpond_runtime::{
-    Cores, CoresConfig,
-    any::{AnyRt, RuntimeKind},
+    Cores, CoresConfig, Runtime, RuntimeKind,
     mailbox::{Receiver, mailbox},
-    tls::{Secure, Tls, TlsFiles},
+    tls::{Tls, TlsFiles},
 };
 use millpond_telemetry::metrics::CoreSnapshot;
 use std::{
@@ -259,9 +258,8 @@ pub fn recover(
         data_dirs: vec![data],
     };
     let (node, chosen) = (Arc::new(node), Arc::new(chosen));
-    let main = move |rt: AnyRt| {
+    let main = move |rt: Runtime| {
         let (node, chosen) = (Arc::clone(&node), Arc::clone(&chosen));
-        let rt = Secure::new(rt, None);
         async move {
             millpond_node::startup::recover::recover(&rt, &node, |topic, partition| {
                 chosen(topic, partition)
@@ -281,11 +279,11 @@ pub fn recover(
 }
 
 /// Mesh receivers; each core takes its own at startup.
-type Mailboxes = Arc<Mutex<Vec<Option<Receiver<Call<Secure<AnyRt>>>>>>>;
+type Mailboxes = Arc<Mutex<Vec<Option<Receiver<Call>>>>>;
 
 fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, StartFailed> {
     let (senders, receivers): (Vec<_>, Vec<_>) =
-        config.cpus.iter().map(|_| mailbox::<Call<Secure<AnyRt>>>(mesh::DEPTH)).unzip();
+        config.cpus.iter().map(|_| mailbox::<Call>(mesh::DEPTH)).unzip();
     let calls: Mailboxes = Arc::new(Mutex::new(receivers.into_iter().map(Some).collect()));
     let node = Arc::new(config.node.clone());
     let (shared, tls) = (Arc::clone(shared), config.tls.clone());
@@ -296,7 +294,7 @@ fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, S
         seed: seed(),
         data_dirs: vec![config.node.data.clone()],
     };
-    let main = move |rt: AnyRt| {
+    let main = move |rt: Runtime| {
         use millpond_runtime::Rt;
         let mine = calls
             .lock()
@@ -304,7 +302,7 @@ fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, S
             .get_mut(usize::from(rt.core().0))
             .and_then(Option::take);
         let (config, shared, mesh) = (Arc::clone(&node), Arc::clone(&shared), senders.clone());
-        let rt = Secure::new(rt, tls.clone());
+        let rt = rt.with_tls(tls.clone());
         async move {
             let Some(calls) = mine else {
                 return Err(StartFailed::new(
@@ -313,7 +311,7 @@ fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, S
                     "report this as a bug",
                 ));
             };
-            boot::run(rt, Start { config, shared, calls, mesh, busy: |rt| rt.inner().busy() }).await
+            boot::run(rt, Start { config, shared, calls, mesh, busy: Runtime::busy }).await
         }
     };
     config.runtime.start(&cores, main).map_err(|e| {

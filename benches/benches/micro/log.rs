@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use criterion::{Criterion, Throughput};
 use millpond_batch::{Compression, Header, check};
 use millpond_log::{Appended, GroupConfig, Log, LogConfig, Lsn, ReadLimits};
-use millpond_runtime::{Cores, CoresConfig, GroupId, Offset, Rt, ring::RingRt};
+use millpond_runtime::{CoresConfig, GroupId, Offset, Rt, Runtime, RuntimeKind};
 use std::{path::Path, time::Duration};
 
 const GROUP: GroupId = GroupId(1);
@@ -16,7 +16,7 @@ const READ_BYTES: usize = 1 << 20;
 
 fn on_one_core<T: Send + 'static, F: Future<Output = T> + 'static>(
     dir: &Path,
-    run: impl Fn(RingRt) -> F + Clone + Send + 'static,
+    run: impl Fn(Runtime) -> F + Clone + Send + 'static,
 ) -> T {
     let config = CoresConfig {
         cpus: vec![None],
@@ -25,14 +25,14 @@ fn on_one_core<T: Send + 'static, F: Future<Output = T> + 'static>(
         seed: 1,
         data_dirs: vec![dir.to_path_buf()],
     };
-    Cores::start(&config, run).unwrap().join().remove(0).unwrap()
+    RuntimeKind::default().start(&config, run).unwrap().join().remove(0).unwrap()
 }
 
 fn scratch() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
-async fn open(rt: &RingRt, dir: &Path, tail_bytes_max: usize) -> Log<RingRt> {
+async fn open(rt: &Runtime, dir: &Path, tail_bytes_max: usize) -> Log {
     let config = LogConfig { disk_reserve_bytes: 1 << 20, tail_bytes_max, ..LogConfig::default() };
     let (log, recovered) = Log::open(rt.clone(), dir.join("core-00"), config).await.unwrap();
     if recovered.fresh {
@@ -42,7 +42,7 @@ async fn open(rt: &RingRt, dir: &Path, tail_bytes_max: usize) -> Log<RingRt> {
     log
 }
 
-async fn append(log: &Log<RingRt>, ready: &BytesMut, header: &Header) -> Lsn {
+async fn append(log: &Log, ready: &BytesMut, header: &Header) -> Lsn {
     log.wait_for_capacity().await;
     match log.append(GROUP, ready.clone(), header, 0).unwrap() {
         Appended::New { lsn, .. } => lsn,
@@ -51,7 +51,7 @@ async fn append(log: &Log<RingRt>, ready: &BytesMut, header: &Header) -> Lsn {
 }
 
 /// Times `times` repetitions of `count` appends followed by one sync.
-async fn commits(rt: RingRt, dir: &Path, times: u64, count: usize, ready: BytesMut) -> Duration {
+async fn commits(rt: Runtime, dir: &Path, times: u64, count: usize, ready: BytesMut) -> Duration {
     let log = open(&rt, dir, 256 << 20).await;
     let header = check(&ready).unwrap();
     let began = rt.mono();
@@ -68,7 +68,7 @@ async fn commits(rt: RingRt, dir: &Path, times: u64, count: usize, ready: BytesM
 }
 
 /// Fills a log and closes it, so that its entries are flushed to segments.
-async fn fill(rt: RingRt, dir: &Path, ready: BytesMut) {
+async fn fill(rt: Runtime, dir: &Path, ready: BytesMut) {
     let log = open(&rt, dir, 16 << 20).await;
     let header = check(&ready).unwrap();
     let mut last = None;
@@ -83,7 +83,7 @@ async fn fill(rt: RingRt, dir: &Path, ready: BytesMut) {
 ///
 /// With `warm`, reads freshly appended data. Otherwise reads the older half of the log, which is
 /// only in segments after opening.
-async fn reads(rt: RingRt, dir: &Path, times: u64, warm: bool) -> (Duration, u64) {
+async fn reads(rt: Runtime, dir: &Path, times: u64, warm: bool) -> (Duration, u64) {
     let log = open(&rt, dir, 256 << 20).await;
     let old = Offset(log.state(GROUP).unwrap().high_watermark.0 / 2);
     let (start, end) = if warm {

@@ -6,7 +6,7 @@
 //!
 //! Work that clients are waiting for is *urgent* and is not limited.
 
-use crate::{Nanos, Rt, limits::BLOCK_BYTES};
+use crate::{Nanos, Rt, Runtime, limits::BLOCK_BYTES};
 use std::{
     cell::{Cell, RefCell},
     time::Duration,
@@ -37,16 +37,16 @@ const SIZE_CLASSES: usize = 12;
 const POLL_EVERY: Nanos = 20_000_000;
 
 /// Paces background work. Shared by the tasks of one core.
-pub struct Budget<R> {
-    rt: R,
+pub struct Budget {
+    rt: Runtime,
     control: RefCell<RateControl>,
     /// Time at which the bytes spent so far are paid for.
     paid_at: Cell<Nanos>,
 }
 
-impl<R: Rt> Budget<R> {
+impl Budget {
     /// Creates a budget at the highest rate.
-    pub fn new(rt: R) -> Self {
+    pub fn new(rt: Runtime) -> Self {
         let control = RefCell::new(RateControl::new(rt.mono()));
         Self { rt, control, paid_at: Cell::new(0) }
     }

@@ -1,6 +1,6 @@
 //! The runtime abstraction: cores, mesh, disk, network, clock and randomness.
 //!
-//! All crates above this one are generic over [`Rt`] and run unchanged on each backend. Production
+//! All crates above this one use one type, [`Runtime`], and run unchanged on each backend. Production
 //! uses one io_uring and event loop per core with O_DIRECT ([`ring`] or [`glo`], selected at
 //! startup). Tests use the simulator: one thread, one seed, disk and network faults. No other
 //! crate accesses io_uring, clocks, randomness, threads or files directly.
@@ -24,10 +24,10 @@
 //! - `clock`, `paths`, `socket`: parts that the production backends share
 //! - [`ring`]: the default production backend
 //! - [`glo`]: the production backend on glommio
-//! - [`any`]: one type for both production backends
-//! - [`sim`]: the simulator
+//! - `simulated`: the simulator's backend, with the feature `sim`
+//! - [`runtime`]: one type for all backends
+//! - `sim`: the simulator's controls, with the feature `sim`
 
-pub mod any;
 #[cfg(test)]
 mod backend_tests;
 pub mod budget;
@@ -47,7 +47,11 @@ pub mod pool;
 pub mod probe;
 pub mod ring;
 pub mod rt;
+pub mod runtime;
+#[cfg(any(test, feature = "sim"))]
 pub mod sim;
+#[cfg(any(test, feature = "sim"))]
+mod simulated;
 mod socket;
 pub mod sys;
 pub mod tls;
@@ -60,4 +64,7 @@ pub use ids::{CoreId, GroupId, Index, NodeId, Offset, Term};
 pub use rt::{
     Conn, ConnRead, ConnWrite, Deadline, File, IoBuf, Listener, Nanos, Open, Rt, SchedulingClass,
     Space, TransportSecurity,
+};
+pub use runtime::{
+    AnyBuf, AnyBytes, AnyFile, AnyListener, Runtime, RuntimeKind, Socket, SocketRead, SocketWrite,
 };

@@ -6,7 +6,7 @@ use crate::{
     error::{Result, StoreError},
     stats::Counters,
 };
-use millpond_runtime::{File, IoBuf, IoError, Nanos, Open, Rt, SchedulingClass, Space};
+use millpond_runtime::{File, IoBuf, IoError, Nanos, Open, Rt, Runtime, SchedulingClass, Space};
 use std::{
     ops::Deref,
     path::{Path, PathBuf},
@@ -52,18 +52,18 @@ pub(crate) trait DiskFile {
     fn truncate(&self, len: u64) -> BoxFuture<'_, Result<()>>;
 }
 
-pub(crate) fn new<R: Rt>(rt: &R, dir: &Path, counters: Counters) -> Rc<dyn Disk> {
+pub(crate) fn new(rt: &Runtime, dir: &Path, counters: Counters) -> Rc<dyn Disk> {
     Rc::new(OnRuntime { rt: rt.clone(), counters, target: dir.to_path_buf() })
 }
 
 /// A directory or a file of the runtime `R`.
-struct OnRuntime<R, T> {
-    rt: R,
+struct OnRuntime<T> {
+    rt: Runtime,
     counters: Counters,
     target: T,
 }
 
-impl<R: Rt, T> OnRuntime<R, T> {
+impl<T> OnRuntime<T> {
     fn after_sync(&self, result: millpond_runtime::Result<()>) -> Result<()> {
         self.counters.borrow_mut().syncs += 1;
         match result {
@@ -83,7 +83,7 @@ fn is_out_of_files(error: &IoError) -> bool {
     matches!(source.raw_os_error(), Some(ENFILE | EMFILE))
 }
 
-impl<R: Rt> Disk for OnRuntime<R, PathBuf> {
+impl Disk for OnRuntime<PathBuf> {
     fn dir(&self) -> &Path {
         &self.target
     }
@@ -158,7 +158,7 @@ impl<R: Rt> Disk for OnRuntime<R, PathBuf> {
     }
 }
 
-impl<R: Rt, F: File> DiskFile for OnRuntime<R, F> {
+impl<F: File> DiskFile for OnRuntime<F> {
     fn len(&self) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async { Ok(self.target.len().await?) })
     }

@@ -19,7 +19,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use millpond_runtime::{Rt, budget::Budget};
+use millpond_runtime::{Rt, Runtime, budget::Budget};
 use std::{fmt, path::Path, rc::Rc};
 
 /// Maximum incarnations that one call of [`Store::flushed`] returns.
@@ -53,7 +53,7 @@ impl Store {
     ///
     /// The first flush creates `dir`, whose parent must exist. If the error
     /// [is damage](StoreError::is_damage), call [`Store::destroy`] and open the store again.
-    pub async fn open<R: Rt>(rt: &R, dir: &Path, config: StoreConfig) -> Result<Self> {
+    pub async fn open(rt: &Runtime, dir: &Path, config: StoreConfig) -> Result<Self> {
         let counters = Counters::default();
         Self::recover(disk::new(rt, dir, Rc::clone(&counters)), counters, config).await
     }
@@ -76,7 +76,7 @@ impl Store {
     }
 
     /// Removes the files of a store that is not open.
-    pub async fn destroy<R: Rt>(rt: &R, dir: &Path) -> Result<()> {
+    pub async fn destroy(rt: &Runtime, dir: &Path) -> Result<()> {
         recovery::destroy(&*disk::new(rt, dir, Counters::default())).await
     }
 
@@ -131,7 +131,7 @@ impl Store {
 
     /// Makes compaction share `budget` with other background work. Only the first call has an
     /// effect.
-    pub fn set_budget<R: Rt>(&self, budget: Rc<Budget<R>>) {
+    pub fn set_budget(&self, budget: Rc<Budget>) {
         self.shared.pace.get_or_init(|| {
             Box::new(move |bytes, is_urgent| {
                 let budget = budget.clone();

@@ -10,8 +10,8 @@ mod simulation;
 
 use crate::{Batch, Incarnation, Progress, Result, Row, Scan, Store, StoreConfig, Time, Tree};
 use millpond_runtime::{
-    NodeId, Rt,
-    sim::{ScheduleRng, Sim, SimDisk, SimRt},
+    NodeId, Rt, Runtime,
+    sim::{ScheduleRng, Sim, SimDisk},
 };
 use std::{path::PathBuf, time::Duration};
 
@@ -21,7 +21,7 @@ const TREE: Tree = Tree(0);
 
 /// A simulated node without random faults.
 struct Node {
-    rt: SimRt,
+    rt: Runtime,
     disk: SimDisk,
 }
 

@@ -6,7 +6,9 @@ use millpond_kafka::{
     Api,
     versions::{self, API_VERSIONS, FETCH, METADATA, PRODUCE},
 };
-use millpond_runtime::{Conn, ConnRead, ConnWrite, Rt, SchedulingClass, rt::timeout, sim::SimRt};
+use millpond_runtime::{
+    Conn, ConnRead, ConnWrite, Rt, Runtime, SchedulingClass, SocketWrite, rt::timeout,
+};
 use std::{cell::RefCell, collections::VecDeque, net::SocketAddr, rc::Rc, time::Duration};
 
 const JOIN_GROUP: Api = Api::named("JoinGroup");
@@ -75,7 +77,7 @@ impl ConnState {
 }
 
 struct Connection {
-    write: <<SimRt as Rt>::Conn as Conn>::Write,
+    write: SocketWrite,
     state: Rc<RefCell<ConnState>>,
     stuck: bool,
 }
@@ -89,7 +91,7 @@ impl Drop for Connection {
 
 /// The clients of an input.
 pub(crate) struct Clients {
-    rt: SimRt,
+    rt: Runtime,
     at: SocketAddr,
     open: [Option<Connection>; 2],
     number: i32,
@@ -97,7 +99,7 @@ pub(crate) struct Clients {
 
 impl Clients {
     /// Creates the clients, which connect on first use.
-    pub(crate) fn new(rt: SimRt, at: SocketAddr) -> Self {
+    pub(crate) fn new(rt: Runtime, at: SocketAddr) -> Self {
         Self { rt, at, open: [None, None], number: 0 }
     }
 

@@ -7,11 +7,7 @@ use millpond_node::{
     config::{Security, TopicDefaults},
     mesh,
 };
-use millpond_runtime::{
-    CoreId, NodeId,
-    mailbox::mailbox,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{CoreId, NodeId, Runtime, mailbox::mailbox, sim::Sim};
 use std::{
     cell::RefCell,
     future::{Future, pending},
@@ -70,7 +66,7 @@ fn config() -> NodeConfig {
 /// A single-core node in the simulator.
 pub(crate) struct Node {
     sim: Sim,
-    begun: Rc<RefCell<Option<Started<SimRt>>>>,
+    begun: Rc<RefCell<Option<Started>>>,
 }
 
 impl Node {
@@ -98,7 +94,7 @@ impl Node {
     /// Runs the clients to completion.
     pub(crate) fn run<F: Future<Output = ()> + 'static>(
         &self,
-        clients: impl FnOnce(SimRt, SocketAddr) -> F,
+        clients: impl FnOnce(Runtime, SocketAddr) -> F,
     ) {
         let at = self.sim.node(SERVER).addr(PORT);
         self.sim.block_on(CLIENT, |rt| clients(rt, at)).expect("clients come to their end");

@@ -21,7 +21,7 @@
 
 use super::format::{FIRST_COMMIT, FileHeader, NOT_IN_USE};
 use crate::error::Result;
-use millpond_runtime::{File, IoBuf, Open, Rt, limits::BLOCK_BYTES};
+use millpond_runtime::{AnyFile, File, IoBuf, Open, Rt, Runtime, limits::BLOCK_BYTES};
 use std::{
     path::{Path, PathBuf},
     rc::Rc,
@@ -31,13 +31,13 @@ use std::{
 pub(crate) const ZEROS_AT_ONCE: u64 = 256 << 10;
 
 /// An open live or prepared journal file.
-pub struct JournalFile<R: Rt> {
+pub struct JournalFile {
     /// The header in block 0.
     pub header: FileHeader,
     /// Its path.
     pub path: PathBuf,
     /// The open file.
-    pub file: R::File,
+    pub file: AnyFile,
 }
 
 /// Kind of a file in the journal directory, by name.
@@ -88,8 +88,8 @@ pub fn spare_name(seq: u64) -> String {
 ///
 /// Awaits `may_fill` with the bytes written so far before each write of zeros, and only allocates
 /// the rest once that returns false. Removes the file on failure.
-pub async fn make_spare<R: Rt>(
-    rt: &R,
+pub async fn make_spare(
+    rt: &Runtime,
     dir: &Path,
     seq: u64,
     len: u64,
@@ -109,8 +109,8 @@ pub async fn make_spare<R: Rt>(
     Ok(is_filled)
 }
 
-async fn create<R: Rt>(
-    rt: &R,
+async fn create(
+    rt: &Runtime,
     path: &Path,
     len: u64,
     may_fill: impl AsyncFn(u64) -> bool,
@@ -134,12 +134,12 @@ async fn create<R: Rt>(
 
 /// Turns a spare file into journal file `header.file_seq`: writes the header, then renames. Durable
 /// on return.
-pub async fn prepare<R: Rt>(
-    rt: &R,
+pub async fn prepare(
+    rt: &Runtime,
     dir: &Path,
     spare: u64,
     header: FileHeader,
-) -> Result<JournalFile<R>> {
+) -> Result<JournalFile> {
     let from = spare_path(dir, spare);
     let file = rt.open(&from, Open::ReadWrite).await?;
     let mut block = file.buf(BLOCK_BYTES);
@@ -157,7 +157,7 @@ pub async fn prepare<R: Rt>(
 
 /// Marks a spare file's header as unused, in case an old name reappears, and removes its index.
 /// Durable on return.
-pub async fn mark<R: Rt>(rt: &R, dir: &Path, spare: u64, header: FileHeader) -> Result<()> {
+pub async fn mark(rt: &Runtime, dir: &Path, spare: u64, header: FileHeader) -> Result<()> {
     let file = rt.open(&spare_path(dir, spare), Open::ReadWrite).await?;
     let mut block = file.buf(BLOCK_BYTES);
     block.put(&FileHeader { file_seq: NOT_IN_USE, ..header }.encode());
@@ -174,7 +174,7 @@ pub async fn mark<R: Rt>(rt: &R, dir: &Path, spare: u64, header: FileHeader) -> 
 }
 
 /// Closes a file, unless a read still uses it. Returns its header.
-pub async fn close<R: Rt>(file: Rc<JournalFile<R>>) -> Result<FileHeader> {
+pub async fn close(file: Rc<JournalFile>) -> Result<FileHeader> {
     let header = file.header;
     if let Some(file) = Rc::into_inner(file) {
         file.file.close().await?;
@@ -183,7 +183,7 @@ pub async fn close<R: Rt>(file: Rc<JournalFile<R>>) -> Result<FileHeader> {
 }
 
 /// Retires a file: renames it, then marks its header as unused. Durable on return.
-pub async fn retire<R: Rt>(rt: &R, dir: &Path, header: FileHeader) -> Result<u64> {
+pub async fn retire(rt: &Runtime, dir: &Path, header: FileHeader) -> Result<u64> {
     let seq = header.file_seq;
     match rt.rename(&journal_path(dir, seq), &spare_path(dir, seq)).await {
         // An earlier attempt has failed after the rename.

@@ -25,7 +25,7 @@ use crate::{
 };
 use bytes::BufMut;
 use millpond_runtime::{
-    File, GroupId, Index, IoBuf, Offset, Rt, Term, codec::Reader, limits::BLOCK_BYTES,
+    File, GroupId, Index, IoBuf, Offset, Term, codec::Reader, limits::BLOCK_BYTES,
 };
 
 const MAGIC: [u8; 4] = *b"MPJX";
@@ -135,7 +135,7 @@ fn invalid<T>(what: &str) -> Result<T, FormatError> {
 }
 
 /// Appends an encoded index to a file. Durable on return.
-pub(crate) async fn write<R: Rt>(file: &JournalFile<R>, index: &[u8]) -> Result<()> {
+pub(crate) async fn write(file: &JournalFile, index: &[u8]) -> Result<()> {
     let mut buf = file.file.buf(index.len());
     buf.put(index);
     buf.pad_to_block();
@@ -147,7 +147,7 @@ pub(crate) async fn write<R: Rt>(file: &JournalFile<R>, index: &[u8]) -> Result<
 ///
 /// # Errors
 /// [`LogError::Corrupt`] if the index is torn, damaged or unreadable.
-pub(crate) async fn read<R: Rt>(file: &JournalFile<R>) -> Result<Option<Vec<Run>>> {
+pub(crate) async fn read(file: &JournalFile) -> Result<Option<Vec<Run>>> {
     let position = file.header.file_len;
     let len = file.file.len().await?.saturating_sub(position);
     if len == 0 {

@@ -6,13 +6,13 @@ use super::{
     format::FileHeader,
 };
 use crate::error::Result;
-use millpond_runtime::{Nanos, Rt};
+use millpond_runtime::{Nanos, Rt, Runtime};
 use std::rc::Rc;
 
 /// Under bulk load, the maximum number of files divided by this is kept prepared, instead of one.
 const BULK_PREPARED_DIVISOR: usize = 5;
 
-impl<R: Rt> Journal<R> {
+impl Journal {
     /// Records that a live file's checkpoint is complete and synced.
     pub(crate) fn checkpointed(&self, file_seq: u64) {
         let mut state = self.state.borrow_mut();
@@ -25,7 +25,7 @@ impl<R: Rt> Journal<R> {
     }
 
     /// Returns the oldest live file if recovery can start from a later one.
-    pub(crate) fn oldest_if_superseded(&self) -> Option<Rc<JournalFile<R>>> {
+    pub(crate) fn oldest_if_superseded(&self) -> Option<Rc<JournalFile>> {
         let state = self.state.borrow();
         let is_superseded = state.live.iter().skip(1).any(|live| live.checkpointed);
         state.live.front().filter(|_| is_superseded).map(|live| live.file.clone())
@@ -41,7 +41,7 @@ impl<R: Rt> Journal<R> {
     }
 
     /// Prepares the next file from a spare one.
-    pub(crate) async fn prepare_next(&self, rt: &R, spare: u64) -> Result<()> {
+    pub(crate) async fn prepare_next(&self, rt: &Runtime, spare: u64) -> Result<()> {
         let file_seq = self.state.borrow().next_file_seq;
         let header = FileHeader {
             cluster_id: self.config.cluster_id,

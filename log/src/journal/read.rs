@@ -16,7 +16,7 @@ use crate::{
     tail::TailEntry,
 };
 use bytes::Bytes;
-use millpond_runtime::{File, GroupId, Rt, limits::BLOCK_BYTES};
+use millpond_runtime::{File, GroupId, Rt, Runtime, limits::BLOCK_BYTES};
 use std::ops::Range;
 
 /// Frames with at most this many bytes between them are read together.
@@ -93,11 +93,11 @@ fn payload_of(group: GroupId, entry: &TailEntry, nonce: u64, bytes: &[u8]) -> Re
     Ok(found.into())
 }
 
-impl<R: Rt> Journal<R> {
+impl Journal {
     /// Reads the entries of a span, `piece_bytes` (whole blocks) at a time.
     pub(crate) async fn read(
         &self,
-        rt: &R,
+        rt: &Runtime,
         group: GroupId,
         span: &Span<'_>,
         piece_bytes: u64,

@@ -27,7 +27,7 @@ use crate::{
     config::LogConfig,
     error::{LogError, Result},
 };
-use millpond_runtime::{File, IoBuf, Open, Rt, limits::BLOCK_BYTES};
+use millpond_runtime::{AnyBytes, File, IoBuf, Open, Rt, Runtime, limits::BLOCK_BYTES};
 use std::{
     collections::BTreeSet,
     ops::Range,
@@ -50,13 +50,13 @@ pub struct TornTail {
 }
 
 /// Result of journal recovery.
-pub struct RecoveredJournal<R: Rt> {
+pub struct RecoveredJournal {
     /// Files that hold commits, oldest first, each with whether recovery can begin with it.
-    pub live: Vec<(Rc<JournalFile<R>>, bool)>,
+    pub live: Vec<(Rc<JournalFile>, bool)>,
     /// Earlier files that are kept for their unflushed entries.
     pub retained: Vec<RetainedFile>,
     /// Later files without commits.
-    pub prepared: Vec<Rc<JournalFile<R>>>,
+    pub prepared: Vec<Rc<JournalFile>>,
     /// Files to be used again.
     pub spares: BTreeSet<u64>,
     /// Position of the next commit in the last live file.
@@ -78,10 +78,10 @@ pub struct RecoveredJournal<R: Rt> {
 }
 
 /// A file with a read buffer.
-struct Windowed<'a, R: Rt> {
-    file: &'a JournalFile<R>,
+struct Windowed<'a> {
+    file: &'a JournalFile,
     at: u64,
-    bytes: Option<<R::File as File>::Read>,
+    bytes: Option<AnyBytes>,
     read: u64,
 }
 
@@ -89,8 +89,8 @@ fn corrupt(file: &Path, position: u64, len: u64, what: String) -> LogError {
     LogError::Corrupt { file: file.to_path_buf(), position, len, what }
 }
 
-impl<'a, R: Rt> Windowed<'a, R> {
-    fn new(file: &'a JournalFile<R>) -> Self {
+impl<'a> Windowed<'a> {
+    fn new(file: &'a JournalFile) -> Self {
         Self { file, at: 0, bytes: None, read: 0 }
     }
 
@@ -129,7 +129,7 @@ struct End {
 }
 
 /// Reads the whole journal. Nothing on disk is changed but names.
-pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<RecoveredJournal<R>> {
+pub async fn recover(rt: &Runtime, dir: &Path, config: &LogConfig) -> Result<RecoveredJournal> {
     let (seqs, spares) = list(rt, dir).await?;
     let (retained, mut files) = open_all(rt, dir, &seqs, &spares, config).await?;
     let mut found = RecoveredJournal {
@@ -188,7 +188,7 @@ pub async fn recover<R: Rt>(rt: &R, dir: &Path, config: &LogConfig) -> Result<Re
 }
 
 /// Adds the unflushed entries of a retained file to the groups.
-async fn restore<R: Rt>(file: JournalFile<R>, replay: &mut Replay) -> Result<RetainedFile> {
+async fn restore(file: JournalFile, replay: &mut Replay) -> Result<RetainedFile> {
     let (header, end) = (file.header, file.header.file_len);
     let runs = index::read(&file).await?;
     let runs = runs.ok_or_else(|| corrupt(&file.path, end, 0, "the index is missing".into()))?;
@@ -202,10 +202,10 @@ async fn restore<R: Rt>(file: JournalFile<R>, replay: &mut Replay) -> Result<Ret
 ///
 /// The file holds nothing else, and recovery could never start from it. The journal end is reset to
 /// `before`.
-async fn discard_last_file<R: Rt>(
-    rt: &R,
+async fn discard_last_file(
+    rt: &Runtime,
     dir: &Path,
-    found: &mut RecoveredJournal<R>,
+    found: &mut RecoveredJournal,
     before: (u64, Chain),
 ) -> Result<()> {
     let last = found.live.pop().map(|(file, _)| file);
@@ -225,7 +225,7 @@ async fn discard_last_file<R: Rt>(
 /// Otherwise the next commit, if it goes to another file, would seem to prove that the torn one was
 /// synced. Also, an overwrite may itself tear inside a sector (see [`super::sector`]), so the
 /// stamps are cleared and synced before the header is erased.
-pub async fn invalidate_torn<R: Rt>(found: &RecoveredJournal<R>) -> Result<()> {
+pub async fn invalidate_torn(found: &RecoveredJournal) -> Result<()> {
     let Some(torn) = &found.torn else { return Ok(()) };
     let mut files = found.live.iter().map(|(file, _)| file).chain(&found.prepared);
     let Some(file) = files.find(|file| file.path == torn.file) else {
@@ -255,9 +255,9 @@ pub async fn invalidate_torn<R: Rt>(found: &RecoveredJournal<R>) -> Result<()> {
 
 /// Replays the commits of all files. Returns the end, and the position and chain before the last
 /// non-empty file.
-async fn walk_files<R: Rt>(
-    files: &[Rc<JournalFile<R>>],
-    found: &mut RecoveredJournal<R>,
+async fn walk_files(
+    files: &[Rc<JournalFile>],
+    found: &mut RecoveredJournal,
     config: &LogConfig,
 ) -> Result<(End, (u64, Chain))> {
     let mut i = 0;
@@ -298,9 +298,9 @@ async fn walk_files<R: Rt>(
 
 /// Replays the commits of one file. Returns the end position and the header of a torn commit there,
 /// if any.
-async fn walk<R: Rt>(
-    window: &mut Windowed<'_, R>,
-    found: &mut RecoveredJournal<R>,
+async fn walk(
+    window: &mut Windowed<'_>,
+    found: &mut RecoveredJournal,
     config: &LogConfig,
 ) -> Result<(u64, Option<CommitHeader>)> {
     let file = window.file;
@@ -350,11 +350,7 @@ async fn walk<R: Rt>(
 }
 
 /// Fails if a later commit exists past the apparent end, which means that synced data is corrupt.
-async fn ensure_no_later_commit<R: Rt>(
-    files: &[Rc<JournalFile<R>>],
-    end: &End,
-    chain: &Chain,
-) -> Result<()> {
+async fn ensure_no_later_commit(files: &[Rc<JournalFile>], end: &End, chain: &Chain) -> Result<()> {
     let ended = &files[end.file];
     for (i, file) in files.iter().enumerate().skip(end.file) {
         let mut position =
@@ -403,13 +399,7 @@ async fn ensure_no_later_commit<R: Rt>(
     Ok(())
 }
 
-fn missing<R: Rt>(
-    file: &JournalFile<R>,
-    position: u64,
-    chain: &Chain,
-    proof: &Path,
-    at: u64,
-) -> LogError {
+fn missing(file: &JournalFile, position: u64, chain: &Chain, proof: &Path, at: u64) -> LogError {
     let len = if proof == file.path {
         at.saturating_sub(position)
     } else {
@@ -423,7 +413,7 @@ fn missing<R: Rt>(
     corrupt(&file.path, position, len, what)
 }
 
-fn unchained<R: Rt>(file: &JournalFile<R>, position: u64) -> LogError {
+fn unchained(file: &JournalFile, position: u64) -> LogError {
     corrupt(
         &file.path,
         position,
@@ -432,22 +422,17 @@ fn unchained<R: Rt>(file: &JournalFile<R>, position: u64) -> LogError {
     )
 }
 
-fn corrupt_header<R: Rt>(file: &JournalFile<R>, position: u64, error: &FormatError) -> LogError {
+fn corrupt_header(file: &JournalFile, position: u64, error: &FormatError) -> LogError {
     let what = format!("corrupt commit header: {error}");
     corrupt(&file.path, position, SECTOR_BYTES as u64, what)
 }
 
-fn malformed<R: Rt>(
-    file: &JournalFile<R>,
-    position: u64,
-    len: u64,
-    error: &FormatError,
-) -> LogError {
+fn malformed(file: &JournalFile, position: u64, len: u64, error: &FormatError) -> LogError {
     corrupt(&file.path, position, len, format!("checksums are valid, but {error}"))
 }
 
 /// Returns the sequence number of the first commit in the oldest file.
-async fn first_seq<R: Rt>(base: &JournalFile<R>) -> Result<u64> {
+async fn first_seq(base: &JournalFile) -> Result<u64> {
     let mut window = Windowed::new(base);
     let block = window.at(FIRST_COMMIT, BLOCK_BYTES).await?;
     match CommitHeader::decode(block) {
@@ -468,13 +453,13 @@ async fn first_seq<R: Rt>(base: &JournalFile<R>) -> Result<u64> {
 }
 
 /// Returns the numbers of the retained files, and the open later files. Removes stale names.
-async fn open_all<R: Rt>(
-    rt: &R,
+async fn open_all(
+    rt: &Runtime,
     dir: &Path,
     seqs: &[u64],
     spares: &BTreeSet<u64>,
     config: &LogConfig,
-) -> Result<(Vec<u64>, Vec<Rc<JournalFile<R>>>)> {
+) -> Result<(Vec<u64>, Vec<Rc<JournalFile>>)> {
     let (mut retained, mut files, mut others) = (Vec::new(), Vec::new(), Vec::new());
     let mut nonces = BTreeSet::new();
     for &seq in seqs.iter().rev() {
@@ -518,10 +503,10 @@ async fn open_all<R: Rt>(
 }
 
 /// Fails if a file is missing between the live files, or all of them are after a `retained` one.
-async fn ensure_consecutive<R: Rt>(
+async fn ensure_consecutive(
     dir: &Path,
     retained: Option<u64>,
-    files: &[Rc<JournalFile<R>>],
+    files: &[Rc<JournalFile>],
 ) -> Result<()> {
     if let (Some(retained), []) = (retained, files) {
         let what = format!("the journal files after file {retained} are missing");
@@ -540,7 +525,7 @@ async fn ensure_consecutive<R: Rt>(
 }
 
 /// Whether a spare file has this nonce, because it was being prepared or has been retired.
-async fn is_spare<R: Rt>(rt: &R, dir: &Path, spares: &BTreeSet<u64>, nonce: u64) -> Result<bool> {
+async fn is_spare(rt: &Runtime, dir: &Path, spares: &BTreeSet<u64>, nonce: u64) -> Result<bool> {
     for &spare in spares {
         let file = rt.open(&spare_path(dir, spare), Open::Read).await?;
         let block = file.read_at(0, BLOCK_BYTES).await;
@@ -554,7 +539,7 @@ async fn is_spare<R: Rt>(rt: &R, dir: &Path, spares: &BTreeSet<u64>, nonce: u64)
     Ok(false)
 }
 
-async fn open<R: Rt>(rt: &R, dir: &Path, seq: u64, config: &LogConfig) -> Result<JournalFile<R>> {
+async fn open(rt: &Runtime, dir: &Path, seq: u64, config: &LogConfig) -> Result<JournalFile> {
     let path = journal_path(dir, seq);
     let file = rt.open(&path, Open::ReadWrite).await?;
     let block = file.read_at(0, BLOCK_BYTES).await;
@@ -593,7 +578,7 @@ async fn open<R: Rt>(rt: &R, dir: &Path, seq: u64, config: &LogConfig) -> Result
     Ok(JournalFile { header, path, file })
 }
 
-async fn list<R: Rt>(rt: &R, dir: &Path) -> Result<(Vec<u64>, BTreeSet<u64>)> {
+async fn list(rt: &Runtime, dir: &Path) -> Result<(Vec<u64>, BTreeSet<u64>)> {
     let (mut seqs, mut spares) = (Vec::new(), BTreeSet::new());
     for name in rt.list(dir).await? {
         match parse_name(&name) {

@@ -9,7 +9,7 @@ use super::{
     format::FileHeader,
 };
 use crate::error::Result;
-use millpond_runtime::{GroupId, Open, Rt};
+use millpond_runtime::{GroupId, Open, Rt, Runtime};
 use std::{
     collections::{BTreeMap, VecDeque},
     rc::Rc,
@@ -28,14 +28,14 @@ pub struct RetainedFile {
 }
 
 /// The retained files of a journal.
-pub(crate) struct Retained<R: Rt> {
+pub(crate) struct Retained {
     files: BTreeMap<u64, RetainedFile>,
     bytes: u64,
     /// Recently read files, the most recent one last.
-    open: VecDeque<Rc<JournalFile<R>>>,
+    open: VecDeque<Rc<JournalFile>>,
 }
 
-impl<R: Rt> Retained<R> {
+impl Retained {
     pub(crate) fn new(files: Vec<RetainedFile>) -> Self {
         let mut all = Self { files: BTreeMap::new(), bytes: 0, open: VecDeque::new() };
         files.into_iter().for_each(|file| all.insert(file));
@@ -78,7 +78,7 @@ impl<R: Rt> Retained<R> {
     }
 
     /// Keeps a file open as the most recently read one, if it is still retained.
-    fn keep_open(&mut self, file: &Rc<JournalFile<R>>) {
+    fn keep_open(&mut self, file: &Rc<JournalFile>) {
         let file_seq = file.header.file_seq;
         self.open.retain(|open| open.header.file_seq != file_seq);
         if self.files.contains_key(&file_seq) {
@@ -90,7 +90,7 @@ impl<R: Rt> Retained<R> {
     }
 }
 
-impl<R: Rt> Journal<R> {
+impl Journal {
     /// Turns the oldest live file, whose index is durable, into a retained file.
     pub(crate) fn retain_oldest(&self, groups: Vec<GroupId>) {
         let state = &mut *self.state.borrow_mut();
@@ -100,7 +100,11 @@ impl<R: Rt> Journal<R> {
     }
 
     /// Returns a live or retained file for reading; `None` if it has been freed.
-    pub(crate) async fn open(&self, rt: &R, file_seq: u64) -> Result<Option<Rc<JournalFile<R>>>> {
+    pub(crate) async fn open(
+        &self,
+        rt: &Runtime,
+        file_seq: u64,
+    ) -> Result<Option<Rc<JournalFile>>> {
         let header = {
             let state = self.state.borrow();
             let mut open = state.live.iter().map(|live| &live.file).chain(&state.retained.open);

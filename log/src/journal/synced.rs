@@ -5,13 +5,12 @@ use crate::{
     error::{LogError, Result},
     lsn::Lsn,
 };
-use millpond_runtime::Rt;
 use std::{
     pin::Pin,
     task::{Context, Poll},
 };
 
-impl<R: Rt> Journal<R> {
+impl Journal {
     /// Waits until everything up to `lsn` is synced. Fails if the journal stops first.
     pub(crate) async fn synced(&self, lsn: Lsn) -> Result<()> {
         Synced { journal: self, lsn, ticket: None }.await
@@ -19,13 +18,13 @@ impl<R: Rt> Journal<R> {
 }
 
 /// Future that waits for a sync. Deregisters its waker when dropped.
-struct Synced<'a, R: Rt> {
-    journal: &'a Journal<R>,
+struct Synced<'a> {
+    journal: &'a Journal,
     lsn: Lsn,
     ticket: Option<u64>,
 }
 
-impl<R: Rt> Future for Synced<'_, R> {
+impl Future for Synced<'_> {
     type Output = Result<()>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
@@ -43,7 +42,7 @@ impl<R: Rt> Future for Synced<'_, R> {
     }
 }
 
-impl<R: Rt> Drop for Synced<'_, R> {
+impl Drop for Synced<'_> {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket {
             self.journal.state.borrow_mut().waiters.withdraw(self.lsn, ticket);

@@ -10,16 +10,16 @@ use super::{
     layout::Class,
 };
 use crate::{config::LogConfig, lsn::Lsn, types::JournalPosition};
-use millpond_runtime::{File, Rt, budget::Budget, limits::BLOCK_BYTES};
+use millpond_runtime::{File, Rt, Runtime, budget::Budget, limits::BLOCK_BYTES};
 use std::rc::Rc;
 
 /// Below this batch size the writer yields once, so that runnable tasks can append.
 const SMALL_BATCH_BYTES: usize = 64 << 10;
 
 /// A sealed batch and the file that it is written to.
-pub(crate) struct NextCommit<R: Rt> {
-    batch: JournalBatch<Buf<R>>,
-    file: Rc<JournalFile<R>>,
+pub(crate) struct NextCommit {
+    batch: JournalBatch<Buf>,
+    file: Rc<JournalFile>,
 }
 
 /// Bookkeeping to apply once a commit is synced.
@@ -31,9 +31,9 @@ pub(crate) struct Completion {
     pub(crate) after_sync: Vec<AfterSync>,
 }
 
-impl<R: Rt> Journal<R> {
+impl Journal {
     /// Waits briefly for more appends if the open batch is small.
-    pub(crate) async fn delay_commit(&self, rt: &R) {
+    pub(crate) async fn delay_commit(&self, rt: &Runtime) {
         if self.state.borrow().open.as_ref().is_none_or(|open| open.body_len() >= SMALL_BATCH_BYTES)
         {
             return;
@@ -55,7 +55,7 @@ impl<R: Rt> Journal<R> {
     }
 
     /// Takes the oldest unwritten batch, or a sync marker if one is due.
-    pub(crate) fn take_next(&self) -> Option<NextCommit<R>> {
+    pub(crate) fn take_next(&self) -> Option<NextCommit> {
         let state = &mut *self.state.borrow_mut();
         if state.stopped.is_some() {
             return None;
@@ -77,9 +77,9 @@ impl<R: Rt> Journal<R> {
     /// Reports the duration to `budget`.
     pub(crate) async fn write_and_sync(
         &self,
-        rt: &R,
-        next: NextCommit<R>,
-        budget: &Budget<R>,
+        rt: &Runtime,
+        next: NextCommit,
+        budget: &Budget,
     ) -> Completion {
         let NextCommit { mut batch, file } = next;
         let commit_seq = self.state.borrow().commit_seq;
@@ -129,7 +129,7 @@ impl<R: Rt> Journal<R> {
 
 /// Queues a sync marker if it fits in the current file without using the space reserved for
 /// reclaiming.
-fn begin_mark<R: Rt>(state: &mut State<R>, config: &LogConfig) {
+fn begin_mark(state: &mut State, config: &LogConfig) {
     state.mark_wanted = false;
     if !state.layout(config).fits_at(state.position, BLOCK_BYTES as u64, Class::Control) {
         return;

@@ -15,7 +15,7 @@ use super::{
 use crate::{error::Result, trash::Trash};
 use bytes::Bytes;
 use millpond_batch::DecompressLimits;
-use millpond_runtime::{Open, Rt, budget::Budget};
+use millpond_runtime::{Open, Rt, Runtime, budget::Budget};
 use std::{
     cell::{Cell, RefCell},
     path::PathBuf,
@@ -32,13 +32,13 @@ const KEY_BYTES: usize = 27;
 const INDEXES_MAX: usize = 256;
 
 /// Open files, indexes and blocks of the segments of a log directory.
-pub struct SegmentCache<R: Rt> {
-    rt: R,
+pub struct SegmentCache {
+    rt: Runtime,
     open_max: usize,
     cache_bytes_max: usize,
     /// Decompression memory limit of one compaction.
     work_bytes: usize,
-    open: RefCell<Lru<Key, Rc<SegmentFile<R>>>>,
+    open: RefCell<Lru<Key, Rc<SegmentFile>>>,
     /// Indexes of recently read sealed segments, open or not.
     indexes: RefCell<Lru<Key, Rc<Vec<BlockIndex>>>>,
     /// Number of `forget` calls, to detect a deletion during an open.
@@ -48,10 +48,10 @@ pub struct SegmentCache<R: Rt> {
     cache: RefCell<Cache>,
     readahead: Readahead,
     /// Shared by the reads of all files.
-    read_limiter: Rc<ReadLimiter<R>>,
-    budget: Rc<Budget<R>>,
+    read_limiter: Rc<ReadLimiter>,
+    budget: Rc<Budget>,
     /// Receives deleted files.
-    trash: Rc<Trash<R>>,
+    trash: Rc<Trash>,
 }
 
 #[derive(Default)]
@@ -60,10 +60,10 @@ struct Cache {
     bytes: usize,
 }
 
-impl<R: Rt> SegmentCache<R> {
+impl SegmentCache {
     /// At most `open_max` open files (one at least), and `cache_bytes_max` bytes of unpacked
     /// blocks, half of them for reading ahead.
-    pub fn new(rt: R, trash: Rc<Trash<R>>, open_max: usize, cache_bytes_max: usize) -> Self {
+    pub fn new(rt: Runtime, trash: Rc<Trash>, open_max: usize, cache_bytes_max: usize) -> Self {
         let half = cache_bytes_max / 2;
         let read_limiter = Rc::new(ReadLimiter::new(rt.clone()));
         Self {
@@ -84,7 +84,7 @@ impl<R: Rt> SegmentCache<R> {
     }
 
     /// Returns the runtime.
-    pub fn rt(&self) -> &R {
+    pub fn rt(&self) -> &Runtime {
         &self.rt
     }
 
@@ -121,7 +121,7 @@ impl<R: Rt> SegmentCache<R> {
         key: Key,
         how: Open,
         path: impl FnOnce() -> PathBuf,
-    ) -> Result<Rc<SegmentFile<R>>> {
+    ) -> Result<Rc<SegmentFile>> {
         if let Some(file) = self.open.borrow_mut().get(&key) {
             return Ok(Rc::clone(file));
         }
@@ -142,7 +142,7 @@ impl<R: Rt> SegmentCache<R> {
     }
 
     /// A sealed segment's file and index.
-    pub async fn sealed(&self, key: Key, path: impl FnOnce() -> PathBuf) -> Result<Opened<R>> {
+    pub async fn sealed(&self, key: Key, path: impl FnOnce() -> PathBuf) -> Result<Opened> {
         let file = self.file(key, Open::Read, path).await?;
         let known = self.indexes.borrow_mut().get(&key).cloned();
         if let Some(index) = known {
@@ -158,12 +158,7 @@ impl<R: Rt> SegmentCache<R> {
 
     /// Caches an open file, and its index if sealed, evicting the least recently used above the
     /// limit.
-    pub fn insert_file(
-        &self,
-        key: Key,
-        file: Rc<SegmentFile<R>>,
-        index: Option<Rc<Vec<BlockIndex>>>,
-    ) {
+    pub fn insert_file(&self, key: Key, file: Rc<SegmentFile>, index: Option<Rc<Vec<BlockIndex>>>) {
         let mut open = self.open.borrow_mut();
         open.insert(key, file);
         while open.len() > self.open_max {
@@ -212,7 +207,7 @@ impl<R: Rt> SegmentCache<R> {
     /// Takes about `bytes` of prefetched blocks starting at block `first`, if available.
     pub(super) async fn read_ahead(
         &self,
-        opened: &Opened<R>,
+        opened: &Opened,
         first: usize,
         bytes: usize,
     ) -> Option<Run> {
@@ -221,22 +216,22 @@ impl<R: Rt> SegmentCache<R> {
 
     /// Records a read of blocks `first..next` and, if it was sequential, prefetches runs of
     /// `bytes`.
-    pub(super) fn record_read(&self, opened: &Opened<R>, first: usize, next: usize, bytes: usize) {
+    pub(super) fn record_read(&self, opened: &Opened, first: usize, next: usize, bytes: usize) {
         self.readahead.record_read(&self.rt, opened, first, next, bytes);
     }
 
     /// Returns the read limiter shared by all files.
-    pub(crate) fn read_limiter(&self) -> &Rc<ReadLimiter<R>> {
+    pub(crate) fn read_limiter(&self) -> &Rc<ReadLimiter> {
         &self.read_limiter
     }
 
     /// Returns the rate limit of the log directory's background work.
-    pub(crate) fn budget(&self) -> &Rc<Budget<R>> {
+    pub(crate) fn budget(&self) -> &Rc<Budget> {
         &self.budget
     }
 
     /// Returns the trash for deleted files.
-    pub(crate) fn trash(&self) -> &Rc<Trash<R>> {
+    pub(crate) fn trash(&self) -> &Rc<Trash> {
         &self.trash
     }
 

@@ -203,8 +203,8 @@ pub struct Compacted {
 
 /// Compacts the sealed segments in `range`, which must start at 0, merging them up to the segment
 /// size.
-pub async fn run<R: Rt>(
-    group: &GroupSegments<R>,
+pub async fn run(
+    group: &GroupSegments,
     range: std::ops::Range<usize>,
     outcomes: &Outcomes,
     config: &GroupConfig,
@@ -217,8 +217,8 @@ pub async fn run<R: Rt>(
 }
 
 /// Like [`run`], with an explicit budget.
-pub async fn run_within<R: Rt>(
-    group: &GroupSegments<R>,
+pub async fn run_within(
+    group: &GroupSegments,
     range: std::ops::Range<usize>,
     outcomes: &Outcomes,
     config: &GroupConfig,
@@ -339,8 +339,8 @@ impl Rules<'_> {
 }
 
 /// Adds the surviving batches of a block to the output.
-fn filter_block<R: Rt>(
-    out: &mut Output<R>,
+fn filter_block(
+    out: &mut Output,
     clean: bool,
     block: &BlockIndex,
     raw: &Bytes,
@@ -355,8 +355,8 @@ fn filter_block<R: Rt>(
 }
 
 /// Writes the surviving records of `inputs` to a sealed and synced temporary file.
-async fn write<R: Rt>(
-    group: &GroupSegments<R>,
+async fn write(
+    group: &GroupSegments,
     inputs: &[Sealed],
     rules: &Rules<'_>,
     ordinal: &mut u64,

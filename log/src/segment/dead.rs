@@ -41,17 +41,17 @@ use rewrite::Rewrite;
 const OUTPUT_OVERHEAD_BYTES: u64 = 64 << 10;
 
 /// One compaction pass over a collection. The caller holds the group's compaction claim.
-pub(crate) struct Pass<'a, R: Rt> {
-    source: Source<'a, R>,
+pub(crate) struct Pass<'a> {
+    source: Source<'a>,
     policy: Policy,
     /// zstd level of the outputs.
     level: i32,
 }
 
-impl<'a, R: Rt> Pass<'a, R> {
+impl<'a> Pass<'a> {
     /// Creates a pass, which fails with [`LogError::UnknownGroup`] once `is_cancelled` holds.
     pub(crate) fn new(
-        group: &'a GroupSegments<R>,
+        group: &'a GroupSegments,
         previous: PreviousVersion,
         is_cancelled: &'a dyn Fn() -> bool,
         policy: Policy,

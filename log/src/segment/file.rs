@@ -15,7 +15,10 @@ use crate::{
     trash::FileGuard,
 };
 use bytes::Bytes;
-use millpond_runtime::{File, GroupId, Index, IoBuf, Offset, Open, Rt, limits::BLOCK_BYTES};
+use millpond_runtime::{
+    AnyBuf, AnyBytes, AnyFile, File, GroupId, Index, IoBuf, Offset, Open, Rt, Runtime,
+    limits::BLOCK_BYTES,
+};
 use std::{
     cell::Cell,
     ops::Range,
@@ -40,10 +43,10 @@ pub enum Bound {
 }
 
 /// An open segment.
-pub struct SegmentFile<R: Rt> {
-    file: R::File,
+pub struct SegmentFile {
+    file: AnyFile,
     /// Limits concurrent reads.
-    read_limiter: Rc<ReadLimiter<R>>,
+    read_limiter: Rc<ReadLimiter>,
     /// Keeps the trash from truncating the file after it is deleted.
     _guard: Option<Rc<FileGuard>>,
     /// See [`SegmentFile::cached_tail`].
@@ -66,9 +69,9 @@ fn aligned(position: u64, len: usize) -> (u64, usize) {
     (from, (to - from) as usize)
 }
 
-impl<R: Rt> SegmentFile<R> {
+impl SegmentFile {
     /// Creates a segment with only its header. Does not sync.
-    pub async fn create(rt: &R, path: PathBuf, header: SegmentHeader) -> Result<Self> {
+    pub async fn create(rt: &Runtime, path: PathBuf, header: SegmentHeader) -> Result<Self> {
         let file = rt.open(&path, Open::Create).await?;
         let this = Self {
             file,
@@ -83,7 +86,7 @@ impl<R: Rt> SegmentFile<R> {
     }
 
     /// Opens a segment and checks its header.
-    pub async fn open(rt: &R, path: PathBuf, how: Open, group: GroupId) -> Result<Self> {
+    pub async fn open(rt: &Runtime, path: PathBuf, how: Open, group: GroupId) -> Result<Self> {
         let file = rt.open(&path, how).await?;
         let head = file.read_at(0, BLOCK_BYTES).await?;
         let header =
@@ -107,7 +110,7 @@ impl<R: Rt> SegmentFile<R> {
     }
 
     /// Makes the file share a read limiter with other files.
-    pub(super) fn with_limiter(mut self, read_limiter: &Rc<ReadLimiter<R>>) -> Self {
+    pub(super) fn with_limiter(mut self, read_limiter: &Rc<ReadLimiter>) -> Self {
         self.read_limiter = Rc::clone(read_limiter);
         self
     }
@@ -133,7 +136,7 @@ impl<R: Rt> SegmentFile<R> {
     }
 
     /// Appends and syncs a chunk that was made in memory from [`SegmentFile::buf`].
-    pub async fn append_synced(&self, position: u64, bytes: <R::File as File>::Buf) -> Result<()> {
+    pub async fn append_synced(&self, position: u64, bytes: AnyBuf) -> Result<()> {
         self.file.write_at(position, bytes).await?;
         // The file grows: see `File::write_synced_at`.
         Ok(self.file.sync().await?)
@@ -141,7 +144,7 @@ impl<R: Rt> SegmentFile<R> {
 
     /// Allocates an I/O buffer of `capacity` bytes.
     #[must_use]
-    pub fn buf(&self, capacity: usize) -> <R::File as File>::Buf {
+    pub fn buf(&self, capacity: usize) -> AnyBuf {
         self.file.buf(capacity)
     }
 
@@ -198,7 +201,7 @@ impl<R: Rt> SegmentFile<R> {
     }
 
     /// The index: from the footer, or from the chunks' lists up to the bound.
-    pub async fn index(&self, rt: &R, bound: Bound) -> Result<Vec<BlockIndex>> {
+    pub async fn index(&self, rt: &Runtime, bound: Bound) -> Result<Vec<BlockIndex>> {
         match bound {
             Bound::Sealed => {
                 let (tail, len) = self.tail().await?;
@@ -211,7 +214,7 @@ impl<R: Rt> SegmentFile<R> {
     }
 
     /// Builds the index by following the block lists backwards from the chunk that ends at `end`.
-    async fn index_from_lists(&self, rt: &R, end: u64) -> Result<Vec<BlockIndex>> {
+    async fn index_from_lists(&self, rt: &Runtime, end: u64) -> Result<Vec<BlockIndex>> {
         let group = self.header.group;
         let mut lists: Vec<Vec<BlockIndex>> = Vec::new();
         let mut at = end;
@@ -251,7 +254,7 @@ impl<R: Rt> SegmentFile<R> {
 
     /// Reads `len` bytes at an unaligned position with concurrent reads. Returns each buffer with
     /// its wanted range. Fails if the file is too short.
-    async fn pieces(&self, position: u64, len: usize) -> Result<Vec<Piece<R>>> {
+    async fn pieces(&self, position: u64, len: usize) -> Result<Vec<Piece>> {
         let (from, span) = aligned(position, len);
         let one = async |at: usize| {
             let _permit = self.read_limiter.acquire().await;
@@ -292,7 +295,7 @@ impl<R: Rt> SegmentFile<R> {
     /// Rereads the header and index and checks that they match the copies in memory.
     pub(super) async fn verify_metadata(
         &self,
-        rt: &R,
+        rt: &Runtime,
         bound: Bound,
         index: &[BlockIndex],
     ) -> Result<()> {
@@ -332,7 +335,7 @@ impl<R: Rt> SegmentFile<R> {
     }
 
     /// Reads, checks and decompresses consecutive blocks. Uncompressed blocks share one allocation.
-    pub async fn read_blocks(&self, rt: &R, blocks: &[BlockIndex]) -> Result<Vec<Bytes>> {
+    pub async fn read_blocks(&self, rt: &Runtime, blocks: &[BlockIndex]) -> Result<Vec<Bytes>> {
         let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else {
             return Ok(Vec::new());
         };
@@ -371,7 +374,7 @@ impl<R: Rt> SegmentFile<R> {
 }
 
 /// A read buffer and the wanted range of it.
-type Piece<R> = (<<R as Rt>::File as File>::Read, Range<usize>);
+type Piece = (AnyBytes, Range<usize>);
 
 /// Decompresses a block, checking its checksum, index entry and entries.
 pub fn unpack_checked(group: GroupId, block: &BlockIndex, whole: &Bytes) -> Result<Bytes, Damage> {

@@ -107,11 +107,11 @@ struct Loaded {
 }
 
 /// The sealed and active segments of one group.
-pub struct GroupSegments<R: Rt> {
+pub struct GroupSegments {
     group: GroupId,
     set_id: u64,
     dir: PathBuf,
-    cache: Rc<SegmentCache<R>>,
+    cache: Rc<SegmentCache>,
     pub(super) state: RefCell<State>,
     /// Whether the group is being dropped, which cancels compaction.
     deleted: Cell<bool>,
@@ -147,10 +147,10 @@ fn is_summary_of(name: &str, sealed: &[Sealed]) -> bool {
     segment.is_some_and(|segment| sealed.binary_search_by_key(&segment, |s| s.name).is_ok())
 }
 
-impl<R: Rt> GroupSegments<R> {
+impl GroupSegments {
     /// Creates the state for a group that has never been flushed.
     #[must_use]
-    pub fn new(cache: Rc<SegmentCache<R>>, dir: PathBuf, group: GroupId) -> Self {
+    pub fn new(cache: Rc<SegmentCache>, dir: PathBuf, group: GroupId) -> Self {
         Self {
             group,
             set_id: cache.next_set_id(),
@@ -182,7 +182,7 @@ impl<R: Rt> GroupSegments<R> {
     /// Removes files left by a crash: segments that are unknown to the journal, replaced by
     /// compaction or trimmed.
     pub async fn open(
-        cache: Rc<SegmentCache<R>>,
+        cache: Rc<SegmentCache>,
         dir: PathBuf,
         group: GroupId,
         mark: Option<Mark>,
@@ -303,12 +303,12 @@ impl<R: Rt> GroupSegments<R> {
     }
 
     /// Opens a sealed segment with its index.
-    pub(super) async fn open_sealed(&self, sealed: &Sealed) -> Result<Opened<R>> {
+    pub(super) async fn open_sealed(&self, sealed: &Sealed) -> Result<Opened> {
         self.cache.sealed(self.key(sealed.name), || self.path(sealed.name)).await
     }
 
     /// Opens a segment. It stays readable while the handle lives, even if it is deleted.
-    pub(crate) async fn open_held(&self, name: SegmentName) -> Result<Rc<SegmentFile<R>>> {
+    pub(crate) async fn open_held(&self, name: SegmentName) -> Result<Rc<SegmentFile>> {
         let how = if self.state.borrow().active.as_ref().is_some_and(|a| a.name == name) {
             Open::ReadWrite
         } else {
@@ -496,7 +496,7 @@ impl<R: Rt> GroupSegments<R> {
     /// in the I/O buffer: producers may be waiting for memory, and the pool may be busy.
     async fn write(
         &self,
-        file: &SegmentFile<R>,
+        file: &SegmentFile,
         batch: Vec<Entry>,
         next_offset: Offset,
         options: ChunkOptions,
@@ -549,7 +549,7 @@ impl<R: Rt> GroupSegments<R> {
         base_offset: Offset,
         base_index: Index,
         created_ms: i64,
-    ) -> Result<Rc<SegmentFile<R>>> {
+    ) -> Result<Rc<SegmentFile>> {
         let rt = self.cache.rt();
         if !self.state.borrow().dir_exists {
             rt.create_dir_all(&self.dir).await?;
@@ -583,7 +583,7 @@ impl<R: Rt> GroupSegments<R> {
     }
 
     /// Opens the active segment. The first call after startup loads its index from the block lists.
-    pub(crate) async fn open_active(&self) -> Result<Option<Opened<R>>> {
+    pub(crate) async fn open_active(&self) -> Result<Option<Opened>> {
         let Some((name, position, next_offset)) =
             self.state.borrow().active.as_ref().map(|a| (a.name, a.position, a.next_offset))
         else {
@@ -625,7 +625,7 @@ impl<R: Rt> GroupSegments<R> {
     }
 
     /// Seals the active segment, `opened`, by writing its footer.
-    async fn seal(&self, opened: &Opened<R>) -> Result<()> {
+    async fn seal(&self, opened: &Opened) -> Result<()> {
         let facts =
             self.state.borrow().active.as_ref().map(|a| (a.position, a.next_offset, a.last_index));
         let Some((position, next_offset, last_index)) = facts else { return Ok(()) };
@@ -769,7 +769,7 @@ impl<R: Rt> GroupSegments<R> {
         &self.dir
     }
 
-    pub(super) fn cache(&self) -> &Rc<SegmentCache<R>> {
+    pub(super) fn cache(&self) -> &Rc<SegmentCache> {
         &self.cache
     }
 

@@ -16,9 +16,9 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_batch::Header;
-use millpond_runtime::{Index, Rt};
+use millpond_runtime::Index;
 
-impl<R: Rt> GroupSegments<R> {
+impl GroupSegments {
     /// Entries from `from` on, at least one and about `bytes_max` bytes of them, out of one
     /// segment. `None` if that entry is not here, or was compacted.
     pub async fn read_entries(&self, from: Index, bytes_max: usize) -> Result<Option<Vec<Entry>>> {

@@ -118,8 +118,8 @@ struct Keyed {
 }
 
 /// Parameters shared by the scans of one run.
-struct Scan<'a, R: Rt> {
-    group: &'a GroupSegments<R>,
+struct Scan<'a> {
+    group: &'a GroupSegments,
     outcomes: &'a Outcomes,
     digest: Digest,
 }
@@ -127,8 +127,8 @@ struct Scan<'a, R: Rt> {
 impl KeyOffsetMap {
     /// Scans the dirty segments of `chosen`. Also returns the length of the prefix of `chosen` that
     /// the map covers, which depends on `keys_max` but includes at least one dirty segment.
-    pub(super) async fn build<R: Rt>(
-        group: &GroupSegments<R>,
+    pub(super) async fn build(
+        group: &GroupSegments,
         chosen: &[Sealed],
         outcomes: &Outcomes,
         keys_max: usize,
@@ -195,8 +195,8 @@ impl KeyOffsetMap {
 
 /// Collects the committed transactional tombstones of the clean segments, oldest first. Those
 /// beyond `keys_max` wait for a later run.
-async fn clean_tombstones<R: Rt>(
-    scan: &Scan<'_, R>,
+async fn clean_tombstones(
+    scan: &Scan<'_>,
     chosen: &[Sealed],
     keys_max: usize,
 ) -> Result<Option<Keys>> {
@@ -219,11 +219,7 @@ async fn clean_tombstones<R: Rt>(
 
 /// Builds the bitmap of records superseded by the last of `segments`, the only dirty one, one hash
 /// partition of the keys at a time.
-async fn in_rounds<R: Rt>(
-    scan: &Scan<'_, R>,
-    segments: &[Sealed],
-    keys_max: usize,
-) -> Result<Vec<u64>> {
+async fn in_rounds(scan: &Scan<'_>, segments: &[Sealed], keys_max: usize) -> Result<Vec<u64>> {
     let Some(dirty) = segments.last() else { return Ok(Vec::new()) };
     let mut marks: Vec<u64> = Vec::new();
     let (mut shares, mut share) = (2_u128, 0_u128);
@@ -268,8 +264,8 @@ async fn in_rounds<R: Rt>(
 
 /// Calls `visit` for each keyed record in the `wanted` batches of a segment. Stops and returns
 /// false if `visit` does.
-async fn walk<R: Rt>(
-    scan: &Scan<'_, R>,
+async fn walk(
+    scan: &Scan<'_>,
     sealed: &Sealed,
     wanted: fn(&Header) -> bool,
     mut visit: impl FnMut(&Keyed) -> bool,

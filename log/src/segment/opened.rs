@@ -4,15 +4,15 @@ use super::{
     file::SegmentFile,
     format::{BlockIndex, SegmentName},
 };
-use millpond_runtime::{GroupId, Rt};
+use millpond_runtime::GroupId;
 use std::rc::Rc;
 
 /// A segment, open, with its blocks in order.
-pub struct Opened<R: Rt> {
+pub struct Opened {
     /// Cache key.
     pub key: Key,
     /// The file.
-    pub file: Rc<SegmentFile<R>>,
+    pub file: Rc<SegmentFile>,
     /// Index of its valid blocks.
     pub index: Rc<Vec<BlockIndex>>,
 }

@@ -16,16 +16,16 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_batch::Header;
-use millpond_runtime::{Offset, Rt, budget::Budget};
+use millpond_runtime::{Offset, Rt, Runtime, budget::Budget};
 use std::rc::Rc;
 
 /// Bytes of entries buffered before a chunk is encoded.
 const PACK_BYTES: usize = 1024 * 1024;
 
 /// Buffers kept entries and writes them as chunks.
-pub(super) struct Output<R: Rt> {
-    file: SegmentFile<R>,
-    budget: Rc<Budget<R>>,
+pub(super) struct Output {
+    file: SegmentFile,
+    budget: Rc<Budget>,
     /// Options of the next chunk.
     options: ChunkOptions,
     index: Vec<BlockIndex>,
@@ -45,10 +45,10 @@ fn temporary_name(inputs: &[Sealed]) -> String {
     format!("{}.tmp", name_for(inputs))
 }
 
-impl<R: Rt> Output<R> {
+impl Output {
     /// Creates the temporary file. `level` and `block_bytes` are those of [`ChunkOptions`].
     pub(super) async fn create(
-        group: &GroupSegments<R>,
+        group: &GroupSegments,
         inputs: &[Sealed],
         level: i32,
         block_bytes: usize,
@@ -93,7 +93,7 @@ impl<R: Rt> Output<R> {
     }
 
     /// Writes the pending entries as blocks that cover the offsets up to `next`.
-    pub(super) async fn flush(&mut self, rt: &R, next: Offset) -> Result<()> {
+    pub(super) async fn flush(&mut self, rt: &Runtime, next: Offset) -> Result<()> {
         let Some(first) = self.pending.first_mut() else { return Ok(()) };
         // Start where the previous block ended: an offset gap belongs to the following block.
         first.base_offset = self.next_offset;
@@ -110,7 +110,7 @@ impl<R: Rt> Output<R> {
     }
 
     /// Writes the pending entries and the footer, and syncs the file.
-    pub(super) async fn seal(mut self, rt: &R, inputs: &[Sealed]) -> Result<Sealed> {
+    pub(super) async fn seal(mut self, rt: &Runtime, inputs: &[Sealed]) -> Result<Sealed> {
         let (first, last) = (inputs[0], inputs[inputs.len() - 1]);
         self.flush(rt, last.next_offset).await?;
         let position = self.options.position;
@@ -126,8 +126,8 @@ impl<R: Rt> Output<R> {
 
 /// Replaces `inputs` with their `written` output and returns its size. Deletes the output instead
 /// if writing failed, or if an input was removed concurrently, which returns `None`.
-pub(super) async fn replace<R: Rt>(
-    group: &GroupSegments<R>,
+pub(super) async fn replace(
+    group: &GroupSegments,
     inputs: &[Sealed],
     written: Result<Sealed>,
 ) -> Result<Option<u64>> {

@@ -17,12 +17,12 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_batch::Header;
-use millpond_runtime::{Offset, Open, Rt, codec::Reader};
+use millpond_runtime::{Offset, Open, codec::Reader};
 
 /// Index entries per page.
 const PAGE_ENTRIES: usize = 128;
 
-impl<R: Rt> GroupSegments<R> {
+impl GroupSegments {
     /// Reads the batch whose range includes `offset`; `None` if there is none.
     pub(crate) async fn read_batch(&self, offset: Offset) -> Result<Option<Bytes>> {
         match self.block_by_pages(offset).await {
@@ -62,7 +62,7 @@ impl<R: Rt> GroupSegments<R> {
     async fn search_footer(
         &self,
         key: Key,
-        file: &SegmentFile<R>,
+        file: &SegmentFile,
         offset: Offset,
     ) -> Result<Option<BlockIndex>> {
         let tail = file.cached_tail().await?;
@@ -88,7 +88,7 @@ impl<R: Rt> GroupSegments<R> {
     async fn footer_page(
         &self,
         key: Key,
-        file: &SegmentFile<R>,
+        file: &SegmentFile,
         tail: &Tail,
         page: usize,
     ) -> Result<Bytes> {

@@ -21,23 +21,23 @@ use millpond_batch::{
     DecompressLimits, Header,
     scan::{self, lacks_max_timestamp},
 };
-use millpond_runtime::{Index, Offset, Rt};
+use millpond_runtime::{Index, Offset, Runtime};
 
 /// Fraction of a block (numerator, denominator) below which a read copies its batches.
 const COPY_BELOW: (usize, usize) = (3, 4);
 
 /// A segment as a reader sees it.
-struct Source<R: Rt> {
-    opened: Opened<R>,
+struct Source {
+    opened: Opened,
     /// Where the next one begins, if this one is sealed.
     sealed_until: Option<Offset>,
     /// Its largest timestamp.
     max_timestamp: i64,
 }
 
-impl<R: Rt> GroupSegments<R> {
+impl GroupSegments {
     /// Opens the segment that covers `from`; `None` past the last one.
-    async fn source(&self, from: Offset) -> Result<Option<Source<R>>> {
+    async fn source(&self, from: Offset) -> Result<Option<Source>> {
         let Some((opened, sealed)) = self.first_past(|next_offset, _| next_offset <= from).await?
         else {
             return Ok(None);
@@ -52,7 +52,7 @@ impl<R: Rt> GroupSegments<R> {
     pub(super) async fn first_past(
         &self,
         too_early: impl Fn(Offset, Index) -> bool,
-    ) -> Result<Option<(Opened<R>, Option<Sealed>)>> {
+    ) -> Result<Option<(Opened, Option<Sealed>)>> {
         loop {
             let sealed = {
                 let state = self.state.borrow();
@@ -108,7 +108,7 @@ impl<R: Rt> GroupSegments<R> {
     }
 
     /// Reads about `bytes` of blocks, starting with the one that covers `from`.
-    async fn read_run(&self, opened: &Opened<R>, from: Offset, bytes: usize) -> Result<Run> {
+    async fn read_run(&self, opened: &Opened, from: Offset, bytes: usize) -> Result<Run> {
         let (handles, index) = (self.cache(), &opened.index);
         let bytes = bytes.min(RUN_RAW_BYTES_MAX);
         let first = index.partition_point(|b| b.next_offset <= from);
@@ -162,7 +162,7 @@ impl<R: Rt> GroupSegments<R> {
 
     async fn find_in(
         &self,
-        opened: &Opened<R>,
+        opened: &Opened,
         ms: i64,
         from: Offset,
     ) -> Result<Option<(Offset, i64)>> {
@@ -182,7 +182,7 @@ impl<R: Rt> GroupSegments<R> {
     }
 
     /// The raw entries of one block, which is kept for the next reader.
-    pub(super) async fn block(&self, opened: &Opened<R>, block: &BlockIndex) -> Result<Bytes> {
+    pub(super) async fn block(&self, opened: &Opened, block: &BlockIndex) -> Result<Bytes> {
         if let Some(raw) = self.cache().cached(opened.key, block.position) {
             return Ok(raw);
         }
@@ -192,9 +192,9 @@ impl<R: Rt> GroupSegments<R> {
     }
 }
 
-impl<R: Rt> Opened<R> {
+impl Opened {
     /// The raw entries of one block.
-    pub(super) async fn block(&self, rt: &R, block: &BlockIndex) -> Result<Bytes> {
+    pub(super) async fn block(&self, rt: &Runtime, block: &BlockIndex) -> Result<Bytes> {
         let raw = self.file.read_blocks(rt, std::slice::from_ref(block)).await?.pop();
         raw.ok_or_else(|| {
             corrupt(

@@ -3,7 +3,7 @@
 //! Allows enough reads to keep a fast disk busy, but only one while the journal is being written,
 //! because a commit queues behind all reads already submitted.
 
-use millpond_runtime::{Nanos, Rt};
+use millpond_runtime::{Nanos, Rt, Runtime};
 use std::cell::Cell;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -13,8 +13,8 @@ const PERMITS: u32 = 8;
 const THROTTLE_NS: Nanos = 20_000_000;
 
 /// Semaphore for segment reads that gives priority to journal writes.
-pub(crate) struct ReadLimiter<R> {
-    rt: R,
+pub(crate) struct ReadLimiter {
+    rt: Runtime,
     permits: Semaphore,
     /// Time until which reads are serialized.
     throttled_until: Cell<Nanos>,
@@ -23,9 +23,9 @@ pub(crate) struct ReadLimiter<R> {
 /// Permit for one read.
 pub(crate) type ReadPermit<'a> = SemaphorePermit<'a>;
 
-impl<R: Rt> ReadLimiter<R> {
+impl ReadLimiter {
     /// Creates an unthrottled limiter.
-    pub(super) fn new(rt: R) -> Self {
+    pub(super) fn new(rt: Runtime) -> Self {
         Self { rt, permits: Semaphore::new(PERMITS as usize), throttled_until: Cell::new(0) }
     }
 
@@ -45,15 +45,12 @@ impl<R: Rt> ReadLimiter<R> {
 mod tests {
     use super::*;
     use futures_lite::future::poll_once;
-    use millpond_runtime::{
-        NodeId,
-        sim::{Sim, SimRt},
-    };
+    use millpond_runtime::{NodeId, Runtime, sim::Sim};
     use std::time::Duration;
 
     #[test]
     fn reads_are_serialized_while_the_journal_is_written() {
-        let reads = |rt: SimRt| async move {
+        let reads = |rt: Runtime| async move {
             let limiter = ReadLimiter::new(rt.clone());
             let mut permits = Vec::new();
             while let Some(turn) = poll_once(limiter.acquire()).await {

@@ -14,7 +14,7 @@ use super::{
     opened::{BlockKey, Key, Opened},
 };
 use bytes::Bytes;
-use millpond_runtime::{Nanos, Rt, SchedulingClass};
+use millpond_runtime::{Nanos, Rt, Runtime, SchedulingClass};
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
@@ -99,12 +99,7 @@ impl Readahead {
     }
 
     /// See [`super::SegmentCache::read_ahead`].
-    pub(super) async fn take<R: Rt>(
-        &self,
-        opened: &Opened<R>,
-        first: usize,
-        bytes: usize,
-    ) -> Option<Run> {
+    pub(super) async fn take(&self, opened: &Opened, first: usize, bytes: usize) -> Option<Run> {
         let slot =
             self.slots.borrow_mut().remove(&(opened.key, opened.index.get(first)?.position))?;
         let mut run = loop {
@@ -131,10 +126,10 @@ impl Readahead {
     }
 
     /// Records a read of blocks `first..next` and starts readahead if it was sequential.
-    pub(super) fn record_read<R: Rt>(
+    pub(super) fn record_read(
         &self,
-        rt: &R,
-        opened: &Opened<R>,
+        rt: &Runtime,
+        opened: &Opened,
         first: usize,
         next: usize,
         bytes: usize,
@@ -167,13 +162,7 @@ impl Readahead {
     }
 
     /// Starts a run and returns the index of the block after it; `None` at the memory limit.
-    fn begin<R: Rt>(
-        &self,
-        rt: &R,
-        opened: &Opened<R>,
-        first: usize,
-        bytes: usize,
-    ) -> Option<usize> {
+    fn begin(&self, rt: &Runtime, opened: &Opened, first: usize, bytes: usize) -> Option<usize> {
         let next = first + run_len(&opened.index, first, bytes);
         let blocks = opened.index[first..next].to_vec();
         let raw: usize = blocks.iter().map(|block| block.raw_len as usize).sum();

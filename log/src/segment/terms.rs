@@ -3,9 +3,9 @@
 use super::{chunk::entries, group::GroupSegments};
 use crate::{entry::EntryKind, error::Result};
 use millpond_batch::Header;
-use millpond_runtime::{Index, Offset, Rt, Term};
+use millpond_runtime::{Index, Offset, Term};
 
-impl<R: Rt> GroupSegments<R> {
+impl GroupSegments {
     /// Returns the offset of entry `index`, the first with a term after `term`; `None` if the
     /// segments end before it. After compaction the result may be too high but never too low.
     pub async fn offset_after_term(&self, index: Index, term: Term) -> Result<Option<Offset>> {

@@ -15,10 +15,7 @@ use bytes::Bytes;
 use millpond_batch::{
     Builder, Compression, DecompressLimits, Producer, builder::NO_HEADERS, check, records, stamp,
 };
-use millpond_runtime::{
-    GroupId, Index, NodeId, Offset, Open, Rt, Term,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{GroupId, Index, NodeId, Offset, Open, Rt, Runtime, Term, sim::Sim};
 use proptest::prelude::*;
 use std::{path::PathBuf, rc::Rc};
 
@@ -65,15 +62,15 @@ fn make_entries(base: u64, count: u64, value: usize) -> Vec<Entry> {
         .collect()
 }
 
-fn on_sim<T: 'static, F: Future<Output = T> + 'static>(task: impl FnOnce(SimRt) -> F) -> T {
+fn on_sim<T: 'static, F: Future<Output = T> + 'static>(task: impl FnOnce(Runtime) -> F) -> T {
     Sim::new(1).block_on(NODE, task).expect("the simulation ends well")
 }
 
-fn trash(rt: &SimRt) -> Rc<Trash<SimRt>> {
+fn trash(rt: &Runtime) -> Rc<Trash> {
     Rc::new(Trash::new(rt, "/trash".into(), 4096))
 }
 
-fn fresh(rt: &SimRt) -> GroupSegments<SimRt> {
+fn fresh(rt: &Runtime) -> GroupSegments {
     GroupSegments::new(
         Rc::new(SegmentCache::new(rt.clone(), trash(rt), 4, 1 << 20)),
         PathBuf::from("/groups/7"),
@@ -98,7 +95,7 @@ fn offsets(out: &crate::ReadOut) -> Vec<u64> {
         .collect()
 }
 
-async fn fill(group: &GroupSegments<SimRt>, runs: u64, each: u64, value: usize) -> Mark {
+async fn fill(group: &GroupSegments, runs: u64, each: u64, value: usize) -> Mark {
     // Parent directories are durable before any group exists.
     let rt = group.cache().rt();
     rt.create_dir_all("/groups".as_ref()).await.expect("create");
@@ -116,7 +113,7 @@ async fn fill(group: &GroupSegments<SimRt>, runs: u64, each: u64, value: usize) 
     mark.expect("at least one run")
 }
 
-async fn reopen(rt: &SimRt, mark: Mark, start: u64) -> Result<GroupSegments<SimRt>, LogError> {
+async fn reopen(rt: &Runtime, mark: Mark, start: u64) -> Result<GroupSegments, LogError> {
     let cache = Rc::new(SegmentCache::new(rt.clone(), trash(rt), 4, 1 << 20));
     GroupSegments::open(
         cache,

@@ -14,7 +14,7 @@ use millpond_runtime::{Offset, Rt};
 /// What opening a segment and reading its header and index counts as, in bytes.
 const METADATA_BYTES: u64 = 64 << 10;
 
-impl<R: Rt> GroupSegments<R> {
+impl GroupSegments {
     /// Checks every block of every segment. Awaits `pace` with the bytes of each read.
     pub(crate) async fn verify(&self, pace: &impl AsyncFn(u64)) -> Result<()> {
         // Appends may be faster than the verification.
@@ -54,7 +54,7 @@ impl<R: Rt> GroupSegments<R> {
 
     async fn verify_one(
         &self,
-        opened: &Opened<R>,
+        opened: &Opened,
         bound: Bound,
         end: Offset,
         pace: &impl AsyncFn(u64),

@@ -12,24 +12,23 @@ use crate::{
     store::Claim,
 };
 use bytes::Bytes;
-use millpond_runtime::Rt;
 
 /// A received snapshot with the claim needed to install it.
-pub struct Ready<R: Rt> {
-    received: Received<R>,
-    _claim: Claim<R>,
+pub struct Ready {
+    received: Received,
+    _claim: Claim,
 }
 
-impl<R: Rt> Received<R> {
+impl Received {
     /// Waits for the claim on the replica's segments. Install promptly: the replica cannot flush
     /// while it is held.
-    pub async fn ready(self) -> Ready<R> {
+    pub async fn ready(self) -> Ready {
         let claim = self.log_dir.store.wait_for_claim(self.group).await;
         Ready { received: self, _claim: claim }
     }
 }
 
-impl<R: Rt> Ready<R> {
+impl Ready {
     /// Returns the manifest.
     #[must_use]
     pub fn manifest(&self) -> &Manifest {
@@ -38,12 +37,12 @@ impl<R: Rt> Ready<R> {
 
     /// Postpones the install and releases the claim, so that flushing can resume.
     #[must_use]
-    pub fn postpone(self) -> Received<R> {
+    pub fn postpone(self) -> Received {
         self.received
     }
 }
 
-impl<R: Rt> Log<R> {
+impl Log {
     /// Replaces a replica's entries, segments, producers and members with a snapshot.
     ///
     /// `members` is the snapshot's membership as this replica stores it. The replica keeps its
@@ -53,11 +52,7 @@ impl<R: Rt> Log<R> {
     /// # Errors
     /// [`LogError::Replica`] if the replica has already committed the snapshot's index.
     /// [`LogError::Full`] if the journal is full; retry with the returned snapshot.
-    pub fn install(
-        &self,
-        ready: Ready<R>,
-        members: Bytes,
-    ) -> Result<Lsn, Box<(LogError, Received<R>)>> {
+    pub fn install(&self, ready: Ready, members: Bytes) -> Result<Lsn, Box<(LogError, Received)>> {
         let next = match self.after_install(&ready, members) {
             Ok(next) => next,
             Err(error) => return Err(Box::new((error, ready.received))),
@@ -90,7 +85,7 @@ impl<R: Rt> Log<R> {
     }
 
     /// Computes the group's state after the install.
-    fn after_install(&self, ready: &Ready<R>, members: Bytes) -> Result<Group> {
+    fn after_install(&self, ready: &Ready, members: Bytes) -> Result<Group> {
         let Received { group, manifest: m, installs, .. } = &ready.received;
         let group = *group;
         let groups = self.log_dir.groups.borrow();

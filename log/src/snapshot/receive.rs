@@ -8,13 +8,13 @@ use crate::{
     segment::{GroupSegments, SegmentName, group::Mark},
     store::Claim,
 };
-use millpond_runtime::{File, GroupId, IoBuf, IoError, Open, Rt, limits::BLOCK_BYTES};
+use millpond_runtime::{AnyFile, File, GroupId, IoBuf, IoError, Open, Rt, limits::BLOCK_BYTES};
 use std::{path::PathBuf, rc::Rc};
 
 /// A snapshot being received. Cancel with [`Receiving::abandon`]; after a crash, startup removes
 /// its files.
-pub struct Receiving<R: Rt> {
-    log_dir: Rc<LogDir<R>>,
+pub struct Receiving {
+    log_dir: Rc<LogDir>,
     group: GroupId,
     manifest: Manifest,
     dir: PathBuf,
@@ -22,27 +22,27 @@ pub struct Receiving<R: Rt> {
     /// The next file, and the next byte of it.
     file: usize,
     position: u64,
-    open: Option<R::File>,
-    claim: Claim<R>,
+    open: Option<AnyFile>,
+    claim: Claim,
 }
 
 /// A snapshot that is received, synced and verified, but not yet installed.
-pub struct Received<R: Rt> {
-    pub(super) log_dir: Rc<LogDir<R>>,
+pub struct Received {
+    pub(super) log_dir: Rc<LogDir>,
     pub(super) group: GroupId,
     pub(super) manifest: Manifest,
     pub(super) installs: u32,
-    pub(super) segments: Rc<GroupSegments<R>>,
-    _claim: Claim<R>,
+    pub(super) segments: Rc<GroupSegments>,
+    _claim: Claim,
 }
 
-impl<R: Rt> Log<R> {
+impl Log {
     /// Starts receiving a snapshot for a local replica, at most one per group.
     ///
     /// # Errors
     /// [`LogError::Full`] if another one is being received, [`LogError::DiskFull`] if it would
     /// leave less than the reserve.
-    pub async fn receive(&self, group: GroupId, manifest: Manifest) -> Result<Receiving<R>> {
+    pub async fn receive(&self, group: GroupId, manifest: Manifest) -> Result<Receiving> {
         let log_dir = Rc::clone(&self.log_dir);
         let claim = log_dir.store.claim_receive(group).ok_or(LogError::Full {
             what: "slot for incoming snapshots",
@@ -77,7 +77,7 @@ impl<R: Rt> Log<R> {
     }
 }
 
-impl<R: Rt> Receiving<R> {
+impl Receiving {
     /// Returns the next file's number (from 0), the position in it and its remaining bytes; `None`
     /// when complete.
     #[must_use]
@@ -120,7 +120,7 @@ impl<R: Rt> Receiving<R> {
     }
 
     /// Makes the files durable and verifies all blocks, without decompressing them.
-    pub async fn finish(self) -> Result<Received<R>> {
+    pub async fn finish(self) -> Result<Received> {
         if self.wanted().is_some() {
             return Err(self.transfer_error("the transfer is incomplete".into()));
         }
@@ -179,7 +179,7 @@ impl<R: Rt> Receiving<R> {
     }
 }
 
-impl<R: Rt> Received<R> {
+impl Received {
     /// Returns the manifest.
     #[must_use]
     pub fn manifest(&self) -> &Manifest {

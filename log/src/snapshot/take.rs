@@ -12,21 +12,21 @@ use crate::{
     store::SEGMENT_TRIES,
 };
 use bytes::Bytes;
-use millpond_runtime::{GroupId, Offset, Rt};
+use millpond_runtime::{GroupId, Offset};
 use std::rc::Rc;
 
 /// A readable snapshot of a replica.
 ///
 /// Holds its segments open, so they stay readable if retention or compaction deletes them. Their
 /// disk space is freed on drop.
-pub struct Snapshot<R: Rt> {
+pub struct Snapshot {
     /// The snapshot's manifest.
     pub manifest: Manifest,
     encoded: Bytes,
-    files: Vec<Rc<SegmentFile<R>>>,
+    files: Vec<Rc<SegmentFile>>,
 }
 
-impl<R: Rt> Snapshot<R> {
+impl Snapshot {
     /// Returns the encoded manifest.
     #[must_use]
     pub fn manifest_bytes(&self) -> &Bytes {
@@ -46,10 +46,10 @@ impl<R: Rt> Snapshot<R> {
     }
 }
 
-impl<R: Rt> Log<R> {
+impl Log {
     /// Flushes and snapshots a replica's committed entries. Returns `None` if nothing is committed
     /// or a trim has passed the snapshot; the caller may retry.
-    pub async fn take_snapshot(&self, group: GroupId) -> Result<Option<Snapshot<R>>> {
+    pub async fn take_snapshot(&self, group: GroupId) -> Result<Option<Snapshot>> {
         let log_dir = &self.log_dir;
         // Block other flushes, so that the active segment ends with the snapshot's last entry.
         let claim = log_dir.store.wait_for_claim(group).await;
@@ -157,7 +157,7 @@ impl<R: Rt> Log<R> {
         &self,
         group: GroupId,
         files: &[SnapshotFile],
-    ) -> Result<Vec<Rc<SegmentFile<R>>>> {
+    ) -> Result<Vec<Rc<SegmentFile>>> {
         let segments = self.log_dir.store.get(group)?.ok_or(LogError::UnknownGroup { group })?;
         let mut open = Vec::with_capacity(files.len());
         for file in files {

@@ -20,7 +20,7 @@ const WINDOW_FILES: u64 = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Flushes until the log stops.
-pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
+pub(crate) async fn run(log_dir: Rc<LogDir>) {
     while !log_dir.stopping() {
         if must_wait(&log_dir) {
             log_dir.budget().slow_start();
@@ -43,18 +43,18 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
     }
 }
 
-fn is_urgent<R: Rt>(log_dir: &LogDir<R>) -> bool {
+fn is_urgent(log_dir: &LogDir) -> bool {
     log_dir.backlog_fill() >= Fill::High
 }
 
 /// Whether bulk appends need the disk or the CPU, and the backlog has room.
-fn must_wait<R: Rt>(log_dir: &LogDir<R>) -> bool {
+fn must_wait(log_dir: &LogDir) -> bool {
     let (rt, load) = (&log_dir.rt, log_dir.journal.state.borrow().load);
     load.is_busy(rt.mono(), rt.is_cpu_contended()) && !is_urgent(log_dir)
 }
 
 /// Returns the groups of the next round, each with the last entry to flush.
-fn select<R: Rt>(log_dir: &LogDir<R>) -> Vec<(GroupId, Index)> {
+fn select(log_dir: &LogDir) -> Vec<(GroupId, Index)> {
     let (groups, config) = (log_dir.groups.borrow(), log_dir.config());
     let oldest_live = log_dir.journal.state.borrow().oldest_live();
     let is_due = |(file, g): &(u64, &Group)| {
@@ -75,7 +75,7 @@ fn select<R: Rt>(log_dir: &LogDir<R>) -> Vec<(GroupId, Index)> {
 
 /// Runs one flush of a group. Returns false if there was nothing to do, the disk has become busy or
 /// another task holds the claim.
-async fn flush_group<R: Rt>(log_dir: &LogDir<R>, group: GroupId, upto: Index) -> Result<bool> {
+async fn flush_group(log_dir: &LogDir, group: GroupId, upto: Index) -> Result<bool> {
     pace(log_dir, group, upto, || is_urgent(log_dir) || must_wait(log_dir)).await;
     if must_wait(log_dir) {
         return Ok(false);

@@ -24,7 +24,7 @@ const APPENDED_BYTES_PER_GROUP: u64 = 1024;
 const STEP_DIVISOR: usize = 16;
 
 /// Writes checkpoints until the log stops.
-pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
+pub(crate) async fn run(log_dir: Rc<LogDir>) {
     let mut ended_in = 0;
     while !log_dir.stopping() {
         // A checkpoint that ended in a new file must not cause the next one.
@@ -42,7 +42,7 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
 }
 
 /// Lists every group that has no state in the current or a later file, then ends the checkpoint.
-async fn write<R: Rt>(log_dir: &LogDir<R>) -> Result<()> {
+async fn write(log_dir: &LogDir) -> Result<()> {
     let journal = &log_dir.journal;
     let (first_file, groups) = (journal.file_seq(), log_dir.groups.borrow().unordered_ids());
     let appended = || journal.state.borrow().stats.bytes_appended;
@@ -65,7 +65,7 @@ async fn write<R: Rt>(log_dir: &LogDir<R>) -> Result<()> {
     Ok(())
 }
 
-fn put_end<R: Rt>(log_dir: &LogDir<R>, first_file: u64) -> Result<()> {
+fn put_end(log_dir: &LogDir, first_file: u64) -> Result<()> {
     let head = FrameHead {
         index: Index(first_file),
         ..FrameHead::control(FrameKind::StepsEnd, GroupId(0))
@@ -76,7 +76,7 @@ fn put_end<R: Rt>(log_dir: &LogDir<R>, first_file: u64) -> Result<()> {
 }
 
 /// Repeats `put` while the journal is full.
-async fn retry<R: Rt>(log_dir: &LogDir<R>, put: &dyn Fn() -> Result<()>) -> Result<()> {
+async fn retry(log_dir: &LogDir, put: &dyn Fn() -> Result<()>) -> Result<()> {
     while !log_dir.stopping() {
         match put() {
             Err(LogError::Full { .. } | LogError::DiskFull { .. }) => {

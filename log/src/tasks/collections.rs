@@ -106,7 +106,7 @@ pub(super) struct Collections {
 
 impl Collections {
     /// Visits all collections, if a sweep is due.
-    pub(super) async fn sweep<R: Rt>(&mut self, log_dir: &LogDir<R>) {
+    pub(super) async fn sweep(&mut self, log_dir: &LogDir) {
         if log_dir.rt.mono() < self.next_sweep || !log_dir.groups.borrow().has_floors() {
             return;
         }
@@ -136,7 +136,7 @@ impl Collections {
 }
 
 /// Returns the time by which histories end. While space is short they yield by any clock.
-fn now_ms<R: Rt>(log_dir: &LogDir<R>, room: Room) -> Option<i64> {
+fn now_ms(log_dir: &LogDir, room: Room) -> Option<i64> {
     match log_dir.clock.now(&log_dir.rt) {
         Now::Untrusted(_) if room == Room::Ample => None,
         Now::Trusted(ms) | Now::Untrusted(ms) => Some(ms),
@@ -144,7 +144,7 @@ fn now_ms<R: Rt>(log_dir: &LogDir<R>, room: Room) -> Option<i64> {
 }
 
 /// Computes the limits of the histories; `None` without the time or the disk's size.
-async fn measure<R: Rt>(log_dir: &LogDir<R>, groups: &[GroupId]) -> Option<Limits> {
+async fn measure(log_dir: &LogDir, groups: &[GroupId]) -> Option<Limits> {
     let (config, space) = (log_dir.config(), log_dir.rt.space(&log_dir.dir).await.ok()?);
     let reserve = config.disk_reserve_bytes;
     let room = Room::of(space.free, reserve.saturating_add(log_dir.working_bytes.get()), reserve);
@@ -167,15 +167,15 @@ async fn measure<R: Rt>(log_dir: &LogDir<R>, groups: &[GroupId]) -> Option<Limit
     Some(Limits { by_size_ms: cutoff_by_size(history, share as u64), ..limits })
 }
 
-fn ages_of<R: Rt>(segments: &GroupSegments<R>, now_ms: i64) -> Vec<Aged> {
+fn ages_of(segments: &GroupSegments, now_ms: i64) -> Vec<Aged> {
     segments.bound_arrivals(now_ms);
     let active_ms = segments.active_len_and_created().map_or(now_ms, |(_, created_ms)| created_ms);
     ages(&segments.sealed(), active_ms)
 }
 
 /// Compacts a collection and seals its active segment, each if it is due.
-async fn visit<R: Rt>(
-    log_dir: &LogDir<R>,
+async fn visit(
+    log_dir: &LogDir,
     group: GroupId,
     limits: &Limits,
     progress: &mut Progress,
@@ -209,16 +209,16 @@ async fn visit<R: Rt>(
 }
 
 /// Returns a collection's floor, lowered to the segments that the synced journal has as sealed.
-fn floor_of<R: Rt>(log_dir: &LogDir<R>, group: GroupId) -> Option<Floor> {
+fn floor_of(log_dir: &LogDir, group: GroupId) -> Option<Floor> {
     let groups = log_dir.groups.borrow();
     let (floor, active_base) = (groups.floor(group)?, groups.get(group)?.synced_active_base?);
     Some(Floor { offset: floor.offset.min(active_base), ..floor })
 }
 
 /// Runs a pass over a claimed collection, if one is due.
-async fn compact<R: Rt>(
-    log_dir: &LogDir<R>,
-    segments: &GroupSegments<R>,
+async fn compact(
+    log_dir: &LogDir,
+    segments: &GroupSegments,
     config: &GroupConfig,
     limits: &Limits,
     progress: &mut Progress,

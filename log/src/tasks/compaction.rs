@@ -35,7 +35,7 @@ const TRANSACTION_POLL_MS: i64 = 1000;
 
 /// Compacts groups as they become due, until the log stops. Runs as a separate task because one
 /// group may take minutes and must not delay retention.
-pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
+pub(crate) async fn run(log_dir: Rc<LogDir>) {
     let mut collections = Collections::default();
     while !log_dir.stopping() {
         log_dir.sleep_or_close(to_next(&log_dir.rt, log_dir.config().maintain_every)).await;
@@ -60,7 +60,7 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
 }
 
 /// Compacts a group if worthwhile. Returns the time of the next check, in Unix milliseconds.
-async fn maybe_compact<R: Rt>(log_dir: &LogDir<R>, group: GroupId, now_ms: i64) -> Result<i64> {
+async fn maybe_compact(log_dir: &LogDir, group: GroupId, now_ms: i64) -> Result<i64> {
     let Some(config) = log_dir
         .groups
         .borrow()
@@ -100,12 +100,7 @@ async fn maybe_compact<R: Rt>(log_dir: &LogDir<R>, group: GroupId, now_ms: i64) 
 
 /// Compacts a group's sealed segments if worthwhile, or all eligible ones if `force` is set.
 /// Flushing and trimming continue concurrently.
-async fn compact<R: Rt>(
-    log_dir: &LogDir<R>,
-    group: GroupId,
-    force: bool,
-    now_ms: i64,
-) -> Result<()> {
+async fn compact(log_dir: &LogDir, group: GroupId, force: bool, now_ms: i64) -> Result<()> {
     let Some(segments) = log_dir.store.get(group)? else { return Ok(()) };
     let pick = if force { compact::eligible } else { compact::pick };
     let (end, config, outcomes) = {

@@ -18,7 +18,7 @@ use std::rc::Rc;
 const ROUND_MAX: usize = 32;
 
 /// Flushes until the log stops.
-pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
+pub(crate) async fn run(log_dir: Rc<LogDir>) {
     while !log_dir.stopping() {
         match round(&log_dir).await {
             Ok(true) => log_dir.rt.yield_now().await,
@@ -29,7 +29,7 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
 }
 
 /// One round; false if there was nothing to do.
-async fn round<R: Rt>(log_dir: &LogDir<R>) -> Result<bool> {
+async fn round(log_dir: &LogDir) -> Result<bool> {
     let deleted = run_deletions(&log_dir.journal, &log_dir.store).await?;
     let Pick { groups, level } = select(log_dir);
     let flush = async |group| flush_group(log_dir, group, level).await;
@@ -37,7 +37,7 @@ async fn round<R: Rt>(log_dir: &LogDir<R>) -> Result<bool> {
 }
 
 /// Collects the candidates of a round and picks from them.
-fn select<R: Rt>(log_dir: &LogDir<R>) -> Pick {
+fn select(log_dir: &LogDir) -> Pick {
     let pressure = log_dir.pressure();
     let ready: Vec<GroupId> = std::iter::from_fn(|| log_dir.groups.borrow_mut().next_ready())
         .take(ready_max(pressure))
@@ -99,7 +99,7 @@ const fn ready_max(pressure: Pressure) -> usize {
 
 /// Runs one flush of a group. Returns false if there was nothing to do or another task holds the
 /// claim.
-async fn flush_group<R: Rt>(log_dir: &LogDir<R>, group: GroupId, level: i32) -> Result<bool> {
+async fn flush_group(log_dir: &LogDir, group: GroupId, level: i32) -> Result<bool> {
     pace(log_dir, group, Index(u64::MAX), || log_dir.pressure().is_any()).await;
     let Some(claim) = log_dir.store.claim(group) else { return Ok(false) };
     Ok(rewrite_uncommitted(log_dir, group)?
@@ -107,7 +107,7 @@ async fn flush_group<R: Rt>(log_dir: &LogDir<R>, group: GroupId, level: i32) -> 
 }
 
 /// Runs the pending deletions of trims and drops.
-async fn run_deletions<R: Rt>(journal: &Journal<R>, store: &Rc<Store<R>>) -> Result<bool> {
+async fn run_deletions(journal: &Journal, store: &Rc<Store>) -> Result<bool> {
     let mut worked = false;
     loop {
         let synced = journal.state.borrow().synced_lsn;

@@ -32,7 +32,7 @@ const FILL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Retires and prepares files until the journal stops.
-pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
+pub(crate) async fn run(log_dir: Rc<LogDir>) {
     let mut checkpointer = Some(checkpoint::run(log_dir.clone()));
     while !log_dir.stopping() {
         if oldest_file::wants_checkpoint(&log_dir) {
@@ -58,7 +58,7 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
 }
 
 /// Retires, retains or prepares one file. Returns false if there was nothing to do.
-async fn step<R: Rt>(log_dir: &LogDir<R>) -> Result<bool> {
+async fn step(log_dir: &LogDir) -> Result<bool> {
     // A long run of free files must not leave bulk appends without the next file.
     let is_urgent = {
         let state = log_dir.journal.state.borrow();
@@ -76,7 +76,7 @@ async fn step<R: Rt>(log_dir: &LogDir<R>) -> Result<bool> {
 }
 
 /// Retires a file that is no longer needed, or retains the oldest live file.
-async fn release<R: Rt>(log_dir: &LogDir<R>) -> Result<bool> {
+async fn release(log_dir: &LogDir) -> Result<bool> {
     if log_dir.journal.state.borrow().retiring.is_some() || take_free_retained(log_dir) {
         return retire(log_dir).await.map(|()| true);
     }
@@ -100,7 +100,7 @@ async fn release<R: Rt>(log_dir: &LogDir<R>) -> Result<bool> {
 }
 
 /// Makes a retained file whose entries are all flushed or removed the retiring file, if any.
-fn take_free_retained<R: Rt>(log_dir: &LogDir<R>) -> bool {
+fn take_free_retained(log_dir: &LogDir) -> bool {
     let (groups, mut state) = (log_dir.groups.borrow(), log_dir.journal.state.borrow_mut());
     let needs_file = |group, file_seq| groups.needs_file(group, file_seq);
     let free = state.retained.find_free(groups.pinned_file(), needs_file);
@@ -109,11 +109,7 @@ fn take_free_retained<R: Rt>(log_dir: &LogDir<R>) -> bool {
 }
 
 /// Writes the index of the oldest live file, which makes it a retained file.
-async fn retain<R: Rt>(
-    log_dir: &LogDir<R>,
-    oldest: &JournalFile<R>,
-    holders: Vec<GroupId>,
-) -> Result<()> {
+async fn retain(log_dir: &LogDir, oldest: &JournalFile, holders: Vec<GroupId>) -> Result<()> {
     let encoded = {
         let (groups, seq) = (log_dir.groups.borrow(), oldest.header.file_seq);
         let run = |id: &GroupId| Some((*id, groups.get(*id)?.tail.in_files(seq, seq)));
@@ -131,7 +127,7 @@ async fn retain<R: Rt>(
 
 /// Keeps the retiring file as a spare, or deletes it if there are enough. Can be repeated after an
 /// error.
-async fn retire<R: Rt>(log_dir: &LogDir<R>) -> Result<()> {
+async fn retire(log_dir: &LogDir) -> Result<()> {
     let journal = &log_dir.journal;
     let Some(header) = journal.state.borrow().retiring else { return Ok(()) };
     let keep = header.file_len == journal.config.journal_file_bytes
@@ -149,7 +145,7 @@ async fn retire<R: Rt>(log_dir: &LogDir<R>) -> Result<()> {
 }
 
 /// Prepares the next file from a spare or a new one, if another is wanted.
-async fn prepare<R: Rt>(log_dir: &LogDir<R>) -> Result<bool> {
+async fn prepare(log_dir: &LogDir) -> Result<bool> {
     let journal = &log_dir.journal;
     let spare = match journal.wanted(log_dir.rt.mono()) {
         Want::Nothing => return Ok(false),
@@ -187,7 +183,7 @@ async fn prepare<R: Rt>(log_dir: &LogDir<R>) -> Result<bool> {
 
 /// Waits until the zero-fill started at `began`, with `made` bytes written, is within its rate
 /// limit and the budget. Returns false if bulk load ends the fill.
-async fn throttle_fill<R: Rt>(log_dir: &LogDir<R>, began: Nanos, made: u64) -> bool {
+async fn throttle_fill(log_dir: &LogDir, began: Nanos, made: u64) -> bool {
     let is_bulk = || log_dir.journal.state.borrow().load.is_bulk(log_dir.rt.mono());
     let is_urgent = || {
         made <= log_dir.journal.state.borrow().position.saturating_mul(FILL_AHEAD_FACTOR)

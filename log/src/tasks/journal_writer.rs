@@ -16,7 +16,7 @@ use millpond_runtime::Rt;
 use std::{rc::Rc, task::Waker};
 
 /// Writes until the journal is closed or broken.
-pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
+pub(crate) async fn run(log_dir: Rc<LogDir>) {
     loop {
         log_dir.journal.delay_commit(&log_dir.rt).await;
         match log_dir.journal.take_next() {
@@ -29,21 +29,21 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
 }
 
 /// Writes pending batches and any due sync marker. Called before the tasks start.
-pub(crate) async fn write_pending<R: Rt>(log_dir: &LogDir<R>) {
+pub(crate) async fn write_pending(log_dir: &LogDir) {
     while let Some(next) = log_dir.journal.take_next() {
         commit(log_dir, next).await;
     }
 }
 
 /// Makes one batch durable and applies its effects.
-async fn commit<R: Rt>(log_dir: &LogDir<R>, next: NextCommit<R>) {
+async fn commit(log_dir: &LogDir, next: NextCommit) {
     log_dir.store.read_limiter().throttle();
     let done = log_dir.journal.write_and_sync(&log_dir.rt, next, log_dir.budget()).await;
     complete(log_dir, done);
 }
 
 /// Advances high watermarks, frees memory and wakes the tasks that wait for a synced commit.
-fn complete<R: Rt>(log_dir: &LogDir<R>, done: Completion) {
+fn complete(log_dir: &LogDir, done: Completion) {
     let advances: Vec<Advance> = {
         let mut groups = log_dir.groups.borrow_mut();
         let threshold_bytes = log_dir.journal.config.flush_threshold_bytes;
@@ -94,7 +94,7 @@ fn complete<R: Rt>(log_dir: &LogDir<R>, done: Completion) {
 }
 
 /// Requests a sync marker once the journal has been idle for `mark_after`.
-pub(crate) async fn run_marker<R: Rt>(log_dir: Rc<LogDir<R>>) {
+pub(crate) async fn run_marker(log_dir: Rc<LogDir>) {
     loop {
         log_dir.journal.idle.notified().await;
         loop {

@@ -11,16 +11,16 @@ use crate::{
     },
     store::Store,
 };
-use millpond_runtime::{GroupId, Rt};
+use millpond_runtime::GroupId;
 
 /// Retry delay after a read error.
 const RETRY_DAMAGED_MS: i64 = 10 * 60 * 1000;
 
 /// Loads the active segment's index, which has the record timestamps, unless already loaded.
-pub(crate) async fn load_active_index<R: Rt>(
-    log_dir: &LogDir<R>,
+pub(crate) async fn load_active_index(
+    log_dir: &LogDir,
     group: GroupId,
-    segments: &GroupSegments<R>,
+    segments: &GroupSegments,
 ) -> Result<()> {
     if !segments.needs_index_load() {
         return Ok(());
@@ -42,8 +42,8 @@ pub(crate) fn retry_after_ms(error: &LogError) -> i64 {
 }
 
 /// Handles the result of retention or compaction. Returns true if the log has stopped.
-pub(crate) async fn handle_result<R: Rt>(
-    log_dir: &LogDir<R>,
+pub(crate) async fn handle_result(
+    log_dir: &LogDir,
     group: GroupId,
     what: &str,
     done: Result<()>,
@@ -65,8 +65,8 @@ pub(crate) async fn handle_result<R: Rt>(
 }
 
 /// Returns the sealed segments of a group and a summary of its committed, unsealed records.
-pub(crate) fn compaction_inputs<R: Rt>(
-    store: &Store<R>,
+pub(crate) fn compaction_inputs(
+    store: &Store,
     groups: &Groups,
     group: GroupId,
 ) -> Result<(Vec<Sealed>, Option<Unsealed>)> {

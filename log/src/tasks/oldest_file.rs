@@ -4,7 +4,7 @@
 //! that acts on it. The file therefore never waits for nothing.
 
 use crate::{group::Group, log_dir::LogDir};
-use millpond_runtime::{GroupId, Rt};
+use millpond_runtime::GroupId;
 
 /// What happens to a group's entries in the oldest live file under file pressure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(super) enum OldestFile {
 }
 
 /// Returns the verdict for a group with unflushed entries in the oldest live file or before it.
-pub(super) fn verdict<R: Rt>(log_dir: &LogDir<R>, group: &Group) -> Verdict {
+pub(super) fn verdict(log_dir: &LogDir, group: &Group) -> Verdict {
     let oldest = log_dir.journal.state.borrow().oldest_live();
     if !log_dir.groups.borrow().is_deferred(group) || !group.is_durable_through(oldest) {
         Verdict::Flush
@@ -44,7 +44,7 @@ pub(super) fn verdict<R: Rt>(log_dir: &LogDir<R>, group: &Group) -> Verdict {
 }
 
 /// Returns the state of the oldest live file. Acting on it also needs a newer checkpoint.
-pub(super) fn state<R: Rt>(log_dir: &LogDir<R>) -> OldestFile {
+pub(super) fn state(log_dir: &LogDir) -> OldestFile {
     let (groups, oldest) = (log_dir.groups.borrow(), log_dir.journal.state.borrow().oldest_live());
     if groups.pinned_file().is_some_and(|pinned| pinned <= oldest) {
         return OldestFile::Needed;
@@ -64,6 +64,6 @@ pub(super) fn state<R: Rt>(log_dir: &LogDir<R>) -> OldestFile {
 }
 
 /// Whether only the lack of a newer checkpoint keeps the oldest file live.
-pub(super) fn wants_checkpoint<R: Rt>(log_dir: &LogDir<R>) -> bool {
+pub(super) fn wants_checkpoint(log_dir: &LogDir) -> bool {
     log_dir.journal.lacks_checkpoint() && state(log_dir) != OldestFile::Needed
 }

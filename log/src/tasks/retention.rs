@@ -19,7 +19,7 @@ const FOLLOWER_CHECK_MS: i64 = 60 * 1000;
 const UNTRUSTED_CLOCK_CHECK_MS: i64 = 10 * 1000;
 
 /// Runs retention for due groups, bounds producer state and checks disk space, until the log stops.
-pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
+pub(crate) async fn run(log_dir: Rc<LogDir>) {
     let mut entries_synced = 0;
     while !log_dir.stopping() {
         log_dir.sleep_or_close(to_next(&log_dir.rt, log_dir.config().maintain_every)).await;
@@ -55,7 +55,7 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
 }
 
 /// Applies retention to a group and schedules its next check.
-async fn retain<R: Rt>(log_dir: &LogDir<R>, group: GroupId, now: Now) -> Result<()> {
+async fn retain(log_dir: &LogDir, group: GroupId, now: Now) -> Result<()> {
     let now_ms = now.estimate_ms();
     let segments = log_dir.store.get(group)?;
     if let Some(segments) = &segments

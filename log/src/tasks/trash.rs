@@ -14,7 +14,7 @@ const FREE_RESERVES: u64 = 4;
 const FREED_PER_BYTE: u64 = 8;
 
 /// Deletes queued files until the log stops. The next startup resumes the rest.
-pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
+pub(crate) async fn run(log_dir: Rc<LogDir>) {
     let trash = log_dir.store.cache().trash();
     let stopping = || log_dir.stopping();
     trash.resume(&log_dir.dir, stopping).await;
@@ -28,7 +28,7 @@ pub(crate) async fn run<R: Rt>(log_dir: Rc<LogDir<R>>) {
 }
 
 /// Pauses in proportion to the freed `bytes`, unless the disk of `dir` is nearly full.
-async fn throttle<R: Rt>(log_dir: &LogDir<R>, dir: &Path, bytes: u64) {
+async fn throttle(log_dir: &LogDir, dir: &Path, bytes: u64) {
     let config = log_dir.config();
     let reserves = config.disk_reserve_bytes.saturating_mul(FREE_RESERVES);
     let enough = |space: Space| space.free >= (space.total / FREE_ONE_IN).max(reserves);

@@ -1,12 +1,9 @@
 use super::*;
-use millpond_runtime::{
-    IoBuf, NodeId,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{IoBuf, NodeId, Runtime, sim::Sim};
 
 const NODE: NodeId = NodeId(1);
 
-async fn make(rt: &SimRt, path: &Path, len: usize) {
+async fn make(rt: &Runtime, path: &Path, len: usize) {
     rt.create_dir_all(path.parent().expect("not the root")).await.expect("create the directory");
     let file = rt.open(path, Open::Create).await.expect("create");
     let mut bytes = file.buf(len);
@@ -14,7 +11,7 @@ async fn make(rt: &SimRt, path: &Path, len: usize) {
     file.write_at(0, bytes).await.expect("write");
 }
 
-fn on_sim<T: 'static, F: Future<Output = T> + 'static>(task: impl FnOnce(SimRt) -> F) -> T {
+fn on_sim<T: 'static, F: Future<Output = T> + 'static>(task: impl FnOnce(Runtime) -> F) -> T {
     Sim::new(1).block_on(NODE, task).expect("the simulation ends well")
 }
 
@@ -73,7 +70,7 @@ fn file_with_two_names_after_a_crash_stays_whole() {
     let mut had_two = 0;
     for seed in 0..100 {
         let sim = Sim::new(seed);
-        let rename = |rt: SimRt| async move {
+        let rename = |rt: Runtime| async move {
             let written = Path::new("/files/one.tmp");
             make(&rt, written, 8192).await;
             rt.open(written, Open::ReadWrite).await.expect("open").sync().await.expect("sync");
@@ -85,7 +82,7 @@ fn file_with_two_names_after_a_crash_stays_whole() {
         sim.block_on(NODE, rename).expect("it runs to its end");
         sim.crash(NODE);
         sim.restart(NODE);
-        let clean = |rt: SimRt| async move {
+        let clean = |rt: Runtime| async move {
             let dir = Path::new("/files");
             if rt.list(dir).await.expect("list") != ["one", "one.tmp"] {
                 return false;

@@ -3,10 +3,7 @@
 use bytes::BytesMut;
 use millpond_batch::{Builder, Compression, DecompressLimits, Header, Record, records};
 use millpond_log::{Appended, DiskUse, Floor, GroupConfig, Log, LogConfig, LogError, ReadLimits};
-use millpond_runtime::{
-    CoreId, GroupId, NodeId, Offset, Rt,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{CoreId, GroupId, NodeId, Offset, Rt, sim::Sim};
 use std::{collections::BTreeMap, time::Duration};
 
 pub(super) const NODE: NodeId = NodeId(1);
@@ -45,13 +42,13 @@ pub(super) fn key_of(record: &Record) -> u32 {
 
 pub(super) struct Collection {
     pub(super) sim: Sim,
-    pub(super) log: Log<SimRt>,
+    pub(super) log: Log,
     config: LogConfig,
     /// The offset of each existing document.
     pub(super) index: BTreeMap<u32, u64>,
 }
 
-fn open(sim: &Sim, config: &LogConfig) -> Log<SimRt> {
+fn open(sim: &Sim, config: &LogConfig) -> Log {
     sim.block_on(NODE, |rt| Log::open(rt, "/data/core-00".into(), config.clone()))
         .unwrap()
         .unwrap()

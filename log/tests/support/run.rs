@@ -11,7 +11,7 @@ use millpond_log::{
 };
 use millpond_runtime::{
     CoreId, NodeId,
-    sim::{DiskFault, FaultPlan, Sim, SimConfig, SimDisk, SimRt, Stopped},
+    sim::{DiskFault, FaultPlan, Sim, SimConfig, SimDisk, Stopped},
 };
 use std::{
     cell::RefCell, collections::BTreeMap, ops::Range, path::PathBuf, rc::Rc, time::Duration,
@@ -36,7 +36,7 @@ enum FaultMode {
 }
 
 /// Nested results of the simulation, of opening the log and of verifying it.
-type Opened = Result<Result<(Log<SimRt>, Recovered, Result<(), String>), LogError>, Stopped>;
+type Opened = Result<Result<(Log, Recovered, Result<(), String>), LogError>, Stopped>;
 
 struct Runner {
     sim: Sim,
@@ -44,7 +44,7 @@ struct Runner {
     config: LogConfig,
     plan: WorkloadPlan,
     fault_mode: FaultMode,
-    log: Rc<RefCell<Option<Log<SimRt>>>>,
+    log: Rc<RefCell<Option<Log>>>,
 }
 
 /// Runs one seed. The error describes the violated invariant.
@@ -153,7 +153,7 @@ impl Runner {
     }
 
     /// Closes the log. An injected fault may still trigger.
-    fn close(&self, log: Log<SimRt>) -> Result<(), String> {
+    fn close(&self, log: Log) -> Result<(), String> {
         match self.sim.block_on(NODE, |_| async move { log.close().await }) {
             Ok(()) => self.saw("closed"),
             Err(_) if self.fault_mode == FaultMode::FailedIo && self.sim.halted(NODE).is_some() => {
@@ -168,7 +168,7 @@ impl Runner {
 
     /// Starts the node, with occasional crashes during recovery, and verifies its state. Returns
     /// `None` if corruption was injected, checked and undone.
-    fn start(&mut self, may_corrupt: bool) -> Result<Option<Log<SimRt>>, String> {
+    fn start(&mut self, may_corrupt: bool) -> Result<Option<Log>, String> {
         for _ in 0..STARTS_MAX {
             if !self.sim.node(NODE).is_up() {
                 self.sim.restart(NODE);
@@ -257,7 +257,7 @@ impl Runner {
     }
 
     /// Runs the workload from a successful start until the node stops.
-    fn run_workload(&mut self, log: Log<SimRt>) -> Result<(), String> {
+    fn run_workload(&mut self, log: Log) -> Result<(), String> {
         let node = self.sim.node(NODE);
         let (model, plan) = (self.model.clone(), self.plan);
         let l = log.clone();
@@ -299,7 +299,7 @@ impl Runner {
     }
 
     /// Frees disk space and checks that appends resume.
-    fn lift_quota(&self, log: &Log<SimRt>) -> Result<(), String> {
+    fn lift_quota(&self, log: &Log) -> Result<(), String> {
         let node = self.sim.node(NODE);
         if !log.stats().disk_full {
             return Ok(());
@@ -321,7 +321,7 @@ impl Runner {
         }
     }
 
-    fn end(&self, log: Log<SimRt>, clean: bool) -> Result<(), String> {
+    fn end(&self, log: Log, clean: bool) -> Result<(), String> {
         let node = self.sim.node(NODE);
         if let Some(why) = self.sim.halted(NODE) {
             if self.fault_mode != FaultMode::FailedIo {
@@ -351,7 +351,7 @@ impl Runner {
         self.broken()
     }
 
-    fn record_stats(&self, log: &Log<SimRt>) {
+    fn record_stats(&self, log: &Log) {
         let stats = log.stats();
         let mut m = self.model.borrow_mut();
         for (what, n) in [
@@ -415,7 +415,7 @@ impl Runner {
         &mut self,
         damage: Option<Damage>,
         opened: Opened,
-    ) -> Result<Option<Log<SimRt>>, String> {
+    ) -> Result<Option<Log>, String> {
         let Some(Damage { path, position, in_last, before }) = damage else { return Ok(None) };
         let outcome = match opened {
             // The active segment is loaded on the next flush; corruption then halts the node and

@@ -9,10 +9,7 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 /// Checks that recovery kept all acknowledged state and invented none, then updates the model to
 /// the recovered state.
-pub(crate) async fn after_start<R: Rt>(
-    log: &Log<R>,
-    model: &Rc<RefCell<Model>>,
-) -> Result<(), String> {
+pub(crate) async fn after_start(log: &Log, model: &Rc<RefCell<Model>>) -> Result<(), String> {
     log.check();
     let there = log.groups();
     {
@@ -94,8 +91,8 @@ fn check_start(id: GroupId, g: &GroupModel, start: u64, end: u64) -> Result<(), 
 }
 
 /// Reads a group from its start to its end, in pieces, and compares.
-pub(crate) async fn contents<R: Rt>(
-    log: &Log<R>,
+pub(crate) async fn contents(
+    log: &Log,
     model: &Rc<RefCell<Model>>,
     id: GroupId,
 ) -> Result<(), String> {
@@ -134,8 +131,8 @@ pub(crate) async fn contents<R: Rt>(
 }
 
 /// Checks that the batches of one read are consecutive and match the model byte for byte.
-fn check_piece<R: Rt>(
-    log: &Log<R>,
+fn check_piece(
+    log: &Log,
     model: &Rc<RefCell<Model>>,
     id: GroupId,
     from: Offset,
@@ -270,8 +267,8 @@ fn check_complete(
 }
 
 /// Checks a timestamp lookup against the model.
-pub(crate) async fn times<R: Rt>(
-    log: &Log<R>,
+pub(crate) async fn times(
+    log: &Log,
     model: &Rc<RefCell<Model>>,
     id: GroupId,
     ms: i64,

@@ -6,7 +6,7 @@ use super::{
 };
 use bytes::BytesMut;
 use millpond_log::{Advance, Appended, GroupConfig, Log, LogError};
-use millpond_runtime::{GroupId, Rt, SchedulingClass};
+use millpond_runtime::{GroupId, Rt, Runtime, SchedulingClass};
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
 type Shared = Rc<RefCell<Model>>;
@@ -22,7 +22,7 @@ pub(crate) struct WorkloadPlan {
 }
 
 /// Spawns all tasks. They run until they are dropped or the log stops.
-pub(crate) fn start<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, plan: WorkloadPlan) {
+pub(crate) fn start(rt: &Runtime, log: &Log, model: &Shared, plan: WorkloadPlan) {
     watch_advances(log, model);
     for id in log.groups() {
         start_writers(rt, log, model, id, plan);
@@ -38,7 +38,7 @@ pub(crate) fn start<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, plan: WorkloadP
 }
 
 /// Checks that high watermarks never decrease.
-fn watch_advances<R: Rt>(log: &Log<R>, model: &Shared) {
+fn watch_advances(log: &Log, model: &Shared) {
     // Do not capture the log: it owns the callback, which would form a cycle.
     let m = model.clone();
     let high = RefCell::new(std::collections::BTreeMap::<GroupId, u64>::new());
@@ -53,7 +53,7 @@ fn watch_advances<R: Rt>(log: &Log<R>, model: &Shared) {
     });
 }
 
-fn start_writers<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId, plan: WorkloadPlan) {
+fn start_writers(rt: &Runtime, log: &Log, model: &Shared, id: GroupId, plan: WorkloadPlan) {
     let producers = model.borrow().groups.get(&id).map_or(0, |g| g.producers.len());
     for which in 0..producers {
         let (r, l, m) = (rt.clone(), log.clone(), model.clone());
@@ -67,9 +67,9 @@ fn start_writers<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId, plan:
 
 /// Runs one producer: retries the batches left unacknowledged by the last crash, then sends new
 /// ones in bursts.
-async fn write<R: Rt>(
-    rt: &R,
-    log: &Log<R>,
+async fn write(
+    rt: &Runtime,
+    log: &Log,
     model: &Shared,
     id: GroupId,
     which: usize,
@@ -115,7 +115,7 @@ async fn write<R: Rt>(
 }
 
 /// One of the producer's last five batches, if all of them are in the log.
-fn old_batch<R: Rt>(rt: &R, model: &Shared, id: GroupId, which: usize) -> Option<(i32, BytesMut)> {
+fn old_batch(rt: &Runtime, model: &Shared, id: GroupId, which: usize) -> Option<(i32, BytesMut)> {
     let m = model.borrow();
     let g = m.groups.get(&id)?;
     let p = &g.producers[which];
@@ -128,7 +128,7 @@ fn old_batch<R: Rt>(rt: &R, model: &Shared, id: GroupId, which: usize) -> Option
 }
 
 /// Returns the producer's next batch, which stays in the retry list until it is appended.
-fn next_batch<R: Rt>(rt: &R, model: &Shared, id: GroupId, which: usize) -> Option<(i32, BytesMut)> {
+fn next_batch(rt: &Runtime, model: &Shared, id: GroupId, which: usize) -> Option<(i32, BytesMut)> {
     let mut m = model.borrow_mut();
     let p = &mut m.groups.get_mut(&id)?.producers[which];
     if p.retry.is_empty() {
@@ -141,9 +141,9 @@ fn next_batch<R: Rt>(rt: &R, model: &Shared, id: GroupId, which: usize) -> Optio
 
 /// Appends one batch, waiting for capacity. Returns `None` if the log stopped or the group was
 /// dropped.
-async fn append<R: Rt>(
-    rt: &R,
-    log: &Log<R>,
+async fn append(
+    rt: &Runtime,
+    log: &Log,
     model: &Shared,
     id: GroupId,
     which: usize,
@@ -212,7 +212,7 @@ async fn append<R: Rt>(
 }
 
 /// Creates, changes, trims and drops groups.
-async fn administrate<R: Rt>(rt: R, log: Log<R>, model: Shared, plan: WorkloadPlan) {
+async fn administrate(rt: Runtime, log: Log, model: Shared, plan: WorkloadPlan) {
     loop {
         let groups = log.groups();
         let outcome = match rt.rand() % 8 {
@@ -243,7 +243,7 @@ async fn administrate<R: Rt>(rt: R, log: Log<R>, model: Shared, plan: WorkloadPl
     }
 }
 
-fn random_config(rt: &impl Rt) -> GroupConfig {
+fn random_config(rt: &Runtime) -> GroupConfig {
     let compact = rt.rand().is_multiple_of(4);
     let delete = !compact || rt.rand().is_multiple_of(3);
     GroupConfig {
@@ -262,9 +262,9 @@ fn random_config(rt: &impl Rt) -> GroupConfig {
     }
 }
 
-async fn create<R: Rt>(
-    rt: &R,
-    log: &Log<R>,
+async fn create(
+    rt: &Runtime,
+    log: &Log,
     model: &Shared,
     plan: WorkloadPlan,
 ) -> Result<(), LogError> {
@@ -290,7 +290,7 @@ async fn create<R: Rt>(
     Ok(())
 }
 
-async fn drop_one<R: Rt>(log: &Log<R>, model: &Shared, id: GroupId) -> Result<(), LogError> {
+async fn drop_one(log: &Log, model: &Shared, id: GroupId) -> Result<(), LogError> {
     let lsn = log.drop_group(id)?;
     if let Some(g) = model.borrow_mut().groups.get_mut(&id) {
         g.drop = Drop::Requested;
@@ -303,7 +303,7 @@ async fn drop_one<R: Rt>(log: &Log<R>, model: &Shared, id: GroupId) -> Result<()
     Ok(())
 }
 
-async fn trim<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId) -> Result<(), LogError> {
+async fn trim(rt: &Runtime, log: &Log, model: &Shared, id: GroupId) -> Result<(), LogError> {
     let Some(state) = log.state(id) else { return Ok(()) };
     let span = state.high_watermark.0 - state.start_offset.0;
     let before = state.start_offset.0
@@ -320,7 +320,7 @@ async fn trim<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId) -> Resul
     Ok(())
 }
 
-async fn alter<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId) -> Result<(), LogError> {
+async fn alter(rt: &Runtime, log: &Log, model: &Shared, id: GroupId) -> Result<(), LogError> {
     let Some(before) = log.config(id) else { return Ok(()) };
     // Keep the policies: the model cannot know whether the change survived a crash.
     let config = GroupConfig { segment_bytes: 8_000 + rt.rand() % 40_000, ..before };
@@ -331,7 +331,7 @@ async fn alter<R: Rt>(rt: &R, log: &Log<R>, model: &Shared, id: GroupId) -> Resu
     log.synced(lsn).await
 }
 
-async fn read<R: Rt>(rt: R, log: Log<R>, model: Shared) {
+async fn read(rt: Runtime, log: Log, model: Shared) {
     loop {
         let groups = log.groups();
         if !groups.is_empty() {

@@ -8,7 +8,7 @@ use super::Driver;
 use crate::{catch_up::CATCH_UP_BYTES_MAX, storage::CatchUpRead};
 use millpond_runtime::{GroupId, Rt};
 
-impl<R: Rt> Driver<R> {
+impl Driver {
     /// Reads the entries a follower is missing and passes them to Raft for sending.
     pub(super) async fn fetch(&self, group: GroupId, wanted: CatchUpRead) {
         let CatchUpRead { low, bytes_max, context } = wanted;

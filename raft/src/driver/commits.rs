@@ -12,9 +12,9 @@ use super::Driver;
 use crate::{pending::UnannouncedCommit, replica::Replica};
 use millpond_runtime::Rt;
 
-impl<R: Rt> Driver<R> {
+impl Driver {
     /// Schedules an announcement of the new commit index if this replica is the leader.
-    pub(super) fn note_commit(&self, replica: &Replica<R>) {
+    pub(super) fn note_commit(&self, replica: &Replica) {
         if replica.is_leader()
             && !self.0.config.has_eager_commit(replica.group())
             && !replica.is_sole_member()
@@ -43,7 +43,7 @@ impl<R: Rt> Driver<R> {
 
     /// Announces a commit index by quiescing the group, or else by heartbeats. Returns false to
     /// defer this once, because one follower may acknowledge slightly later than the others.
-    fn announce_commit(&self, replica: &mut Replica<R>, commit: UnannouncedCommit) -> bool {
+    fn announce_commit(&self, replica: &mut Replica, commit: UnannouncedCommit) -> bool {
         if !replica.is_leader() || self.try_quiesce(replica) {
             return true;
         }
@@ -55,7 +55,7 @@ impl<R: Rt> Driver<R> {
 
     /// Quiesces a group without pending work and notifies the followers. Returns whether it
     /// quiesced.
-    pub(super) fn try_quiesce(&self, replica: &mut Replica<R>) -> bool {
+    pub(super) fn try_quiesce(&self, replica: &mut Replica) -> bool {
         let Some(messages) = replica.quiesce_leader(self.incarnation()) else { return false };
         self.count(|c| c.quiesced += 1);
         self.post(replica, messages);

@@ -17,7 +17,7 @@ use crate::members::{Membership, RaftId};
 use millpond_log::LogError;
 use millpond_runtime::{GroupId, Rt, SchedulingClass};
 
-impl<R: Rt> Driver<R> {
+impl Driver {
     /// Takes a replica offline so that a new one can replace it.
     pub fn retire(&self, group: GroupId, why: String) {
         if self.broken(group).is_none() {

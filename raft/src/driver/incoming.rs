@@ -15,7 +15,7 @@ use raft::{
     eraftpb::{Entry, EntryType, Message, MessageType},
 };
 
-impl<R: Rt> Driver<R> {
+impl Driver {
     /// Processes a frame from node `from`.
     pub fn receive(&self, from: NodeId, frame: &Bytes) -> Result<(), WireError> {
         let Frame { incarnation, envelopes } = wire::decode(frame)?;
@@ -62,7 +62,7 @@ impl<R: Rt> Driver<R> {
     /// Passes a message to Raft if Raft can handle it safely.
     pub(super) fn step(
         &self,
-        replica: &mut Replica<R>,
+        replica: &mut Replica,
         (from, incarnation): (NodeId, u64),
         mut message: Message,
     ) {
@@ -113,7 +113,7 @@ impl<R: Rt> Driver<R> {
     /// Three kinds always fit. Entries already present confirm the match with the leader, which
     /// advances the commit index and frees capacity. Entries without records are tiny. An entry
     /// that overwrites another reuses its space.
-    fn count_fitting(&self, replica: &Replica<R>, entries: &[Entry]) -> usize {
+    fn count_fitting(&self, replica: &Replica, entries: &[Entry]) -> usize {
         let (log, raft_log) = (&self.0.log, &replica.raft().raft_log);
         let all_but_last =
             entries.split_last().map_or(0, |(_, before)| before.iter().map(|e| e.data.len()).sum());
@@ -156,7 +156,7 @@ fn check_batches(message: &Message) -> Result<(), WireError> {
 
 /// Describes how the message contradicts the local log, if the replica has lost entries or
 /// diverged.
-fn find_inconsistency<R: Rt>(replica: &Replica<R>, message: &Message) -> Option<String> {
+fn find_inconsistency(replica: &Replica, message: &Message) -> Option<String> {
     let raft = replica.raft();
     if message.term < raft.term {
         return None;

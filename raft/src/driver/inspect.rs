@@ -5,10 +5,10 @@ use crate::{
     members::{Membership, RaftId},
     status::{Counters, PeerStatus, ReplicaCounts, Status},
 };
-use millpond_runtime::{GroupId, Index, NodeId, Rt};
+use millpond_runtime::{GroupId, Index, NodeId};
 use std::collections::BTreeMap;
 
-impl<R: Rt> Driver<R> {
+impl Driver {
     /// Returns the groups with a running local replica.
     #[must_use]
     pub fn all(&self) -> Vec<GroupId> {

@@ -11,7 +11,7 @@ const FAST_ELECTION_TICKS: usize = 2;
 /// Ticks between the campaigns of successive replicas.
 const STAGGER_TICKS: usize = 4;
 
-impl<R: Rt> Driver<R> {
+impl Driver {
     /// Starts an election without waiting for the election timeout. Has no effect if the other
     /// replicas have a live leader, if it could violate a lease, or if the store is building.
     pub fn campaign(&self, group: GroupId) {
@@ -76,7 +76,7 @@ impl<R: Rt> Driver<R> {
     /// Starts a new incarnation after a local leader was removed, which wakes quiescent followers
     /// on other nodes. The remaining leaders in `replicas` wake too and send heartbeats before
     /// their followers time out.
-    pub(super) fn begin_incarnation(&self, replicas: &mut Replicas<R>) {
+    pub(super) fn begin_incarnation(&self, replicas: &mut Replicas) {
         self.0.incarnation.set(new_incarnation(self.0.rt.rand(), self.0.config.leases_enabled()));
         replicas
             .values_mut()

@@ -5,7 +5,7 @@ use crate::{members::Membership, replica::Replica, storage::OpenError};
 use millpond_log::{GroupConfig, LogError};
 use millpond_runtime::{GroupId, Nanos, Rt, SchedulingClass};
 
-impl<R: Rt> Driver<R> {
+impl Driver {
     /// Creates a replica of a group that never had one on this node.
     ///
     /// `members` is the group's initial membership, even if this replica was added later. The
@@ -85,10 +85,10 @@ impl<R: Rt> Driver<R> {
     /// (`led`).
     pub(super) fn remove_replica(
         &self,
-        replicas: &mut Replicas<R>,
+        replicas: &mut Replicas,
         group: GroupId,
         led: bool,
-    ) -> Option<Box<Replica<R>>> {
+    ) -> Option<Box<Replica>> {
         let gone = replicas.remove(&group)?;
         if led || gone.is_leader() {
             self.begin_incarnation(replicas);
@@ -99,12 +99,7 @@ impl<R: Rt> Driver<R> {
 
     /// Handles a Raft write that the log rejected. Nothing in it was acknowledged, so the replica
     /// restarts from its durable state, as after a crash.
-    pub(super) fn on_write_rejected(
-        &self,
-        mut replica: Replica<R>,
-        group: GroupId,
-        error: &LogError,
-    ) {
+    pub(super) fn on_write_rejected(&self, mut replica: Replica, group: GroupId, error: &LogError) {
         replica.fail_waiters();
         let term = replica.term().0;
         if matches!(error, LogError::Stopped { .. }) {

@@ -12,7 +12,7 @@ use millpond_log::DiskUse;
 use millpond_runtime::{GroupId, Rt};
 use tokio::sync::oneshot;
 
-impl<R: Rt> Driver<R> {
+impl Driver {
     /// Proposes a batch, whose header has been parsed and checked. The batch gets its offset and
     /// goes to the journal and to followers.
     pub fn propose(
@@ -82,7 +82,7 @@ impl<R: Rt> Driver<R> {
     }
 
     /// Completes the proposals whose entries are applied. Their latency controls the catch-up rate.
-    pub(super) fn complete_proposals(&self, replica: &mut Replica<R>) {
+    pub(super) fn complete_proposals(&self, replica: &mut Replica) {
         let record = |nanos| self.0.throttle.record_latency(nanos);
         replica.complete_proposals(&self.0.log, self.0.rt.mono(), record);
     }

@@ -4,7 +4,7 @@ use super::Driver;
 use crate::replica::ReadError;
 use millpond_runtime::{GroupId, Index, Rt};
 
-impl<R: Rt> Driver<R> {
+impl Driver {
     /// Waits until this replica has applied everything acknowledged before the call, and returns
     /// the applied index.
     pub async fn read_index(&self, group: GroupId) -> Result<Index, ReadError> {

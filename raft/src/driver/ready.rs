@@ -6,9 +6,9 @@ use millpond_log::LogError;
 use millpond_runtime::{GroupId, Index, Rt};
 use raft::eraftpb::{Entry, EntryType, Message};
 
-impl<R: Rt> Driver<R> {
+impl Driver {
     /// Processes every pending `Ready` of a replica.
-    pub(super) fn drive(&self, replica: &mut Replica<R>) -> Result<(), LogError> {
+    pub(super) fn drive(&self, replica: &mut Replica) -> Result<(), LogError> {
         while let Some(mut ready) = replica.next_ready() {
             assert!(
                 ready.snapshot().is_empty(),
@@ -53,7 +53,7 @@ impl<R: Rt> Driver<R> {
     }
 
     /// Applies committed entries.
-    fn apply(&self, replica: &mut Replica<R>, committed: &[Entry]) -> Result<(), LogError> {
+    fn apply(&self, replica: &mut Replica, committed: &[Entry]) -> Result<(), LogError> {
         let Some(last) = committed.last() else { return Ok(()) };
         let (log, group) = (&self.0.log, replica.group());
         for entry in committed {
@@ -96,13 +96,13 @@ impl<R: Rt> Driver<R> {
 
     /// Reports a `Ready` as durable, so that this replica counts towards the quorum, and sends the
     /// held messages.
-    fn complete_sync(&self, replica: &mut Replica<R>, pending: PendingSync) {
+    fn complete_sync(&self, replica: &mut Replica, pending: PendingSync) {
         replica.with_raft(|raw| raw.on_persist_ready(pending.number));
         self.post(replica, pending.messages);
     }
 
     /// Queues messages for sending.
-    pub(super) fn post(&self, replica: &Replica<R>, messages: Vec<Message>) {
+    pub(super) fn post(&self, replica: &Replica, messages: Vec<Message>) {
         for (node, envelope) in replica.address(messages) {
             self.note_offer(node, &envelope);
             self.count(|c| c.messages += 1);

@@ -41,20 +41,20 @@ enum ReceiveError {
 }
 
 /// Result of an attempt to install a snapshot.
-enum InstallOutcome<R: Rt> {
+enum InstallOutcome {
     /// Installed, and durable once the journal has synced to this position.
     Installed(Lsn),
     /// The installation must be retried later.
-    Later(Received<R>),
+    Later(Received),
     /// The snapshot is no longer needed.
-    Obsolete(Received<R>),
+    Obsolete(Received),
     /// The installation failed permanently.
-    Refused(LogError, Received<R>),
+    Refused(LogError, Received),
 }
 
-impl<R: Rt> Driver<R> {
+impl Driver {
     /// Handles a leader's snapshot offer.
-    pub(super) fn on_snapshot_offer(&self, replica: &mut Replica<R>, node: NodeId, offer: Message) {
+    pub(super) fn on_snapshot_offer(&self, replica: &mut Replica, node: NodeId, offer: Message) {
         if offer.term < replica.raft().term {
             return;
         }
@@ -235,7 +235,7 @@ impl<R: Rt> Driver<R> {
         &self,
         group: GroupId,
         incoming: &Incoming,
-        mut received: Received<R>,
+        mut received: Received,
     ) -> Result<(), ReceiveError> {
         let since = self.0.rt.mono();
         loop {
@@ -263,7 +263,7 @@ impl<R: Rt> Driver<R> {
         }
     }
 
-    fn install(&self, group: GroupId, incoming: &Incoming, ready: Ready<R>) -> InstallOutcome<R> {
+    fn install(&self, group: GroupId, incoming: &Incoming, ready: Ready) -> InstallOutcome {
         let mut replicas = self.0.replicas.borrow_mut();
         let Some(replica) = replicas.get(&group) else {
             return InstallOutcome::Later(ready.postpone());
@@ -345,14 +345,14 @@ impl<R: Rt> Driver<R> {
 }
 
 /// Returns whether the replica has committed `index` or has an entry with this index and term.
-fn has_entry<R: Rt>(replica: &Replica<R>, (index, term): (Index, Term)) -> bool {
+fn has_entry(replica: &Replica, (index, term): (Index, Term)) -> bool {
     let log = &replica.raft().raft_log;
     index.0 <= log.committed || log.match_term(index.0, term.0)
 }
 
 /// Passes Raft an offer whose last entry is already in the log. Raft acknowledges it and stores
 /// nothing.
-fn step_offer<R: Rt>(replica: &mut Replica<R>, mut offer: Message) {
+fn step_offer(replica: &mut Replica, mut offer: Message) {
     let mut conf = replica.members().conf.clone();
     if !conf.voters.contains(&replica.members().me) {
         // This replica is not a voter in its own view, so Raft would not respond.

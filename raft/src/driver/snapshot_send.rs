@@ -17,7 +17,7 @@ use millpond_log::{LogError, Snapshot};
 use millpond_runtime::{GroupId, Nanos, NodeId, Rt, SchedulingClass, limits::BLOCK_BYTES};
 use raft::{ProgressState, SnapshotStatus, eraftpb::MessageType};
 
-impl<R: Rt> Driver<R> {
+impl Driver {
     /// Takes a snapshot in the background unless the limit is reached. Raft retries its request.
     pub(super) fn take_snapshot(&self, group: GroupId) {
         if !self.0.outgoing_snapshots.borrow_mut().begin_taking(group) {
@@ -43,7 +43,7 @@ impl<R: Rt> Driver<R> {
         });
     }
 
-    fn hold(&self, group: GroupId, snapshot: Snapshot<R>) {
+    fn hold(&self, group: GroupId, snapshot: Snapshot) {
         let m = &snapshot.manifest;
         let members = match Membership::decode(&m.members.bytes) {
             Ok(members) => members,
@@ -207,8 +207,8 @@ impl<R: Rt> Driver<R> {
 }
 
 /// Reads a chunk and returns it with the total file length.
-async fn read<R: Rt>(
-    snapshot: &Snapshot<R>,
+async fn read(
+    snapshot: &Snapshot,
     file: u64,
     position: u64,
     len: usize,

@@ -8,7 +8,6 @@
 
 use super::Replica;
 use crate::members::RaftId;
-use millpond_runtime::Rt;
 use raft::eraftpb::{Message, MessageType};
 
 /// The `priority` in the responses of a building replica. Raft reads that field only in votes.
@@ -23,7 +22,7 @@ fn is_response(message: &Message) -> bool {
     )
 }
 
-impl<R: Rt> Replica<R> {
+impl Replica {
     /// Sets the state, and returns a message that reports it to the leader, which may be quiescent.
     pub(crate) fn set_building(&mut self, is_building: bool) -> Option<Message> {
         self.is_building = is_building;

@@ -5,7 +5,7 @@
 //! messages.
 
 use super::Replica;
-use millpond_runtime::{Index, Rt};
+use millpond_runtime::Index;
 use raft::eraftpb::{Message, MessageType};
 use std::collections::BTreeSet;
 
@@ -44,7 +44,7 @@ impl HeartbeatFilter {
     }
 }
 
-impl<R: Rt> Replica<R> {
+impl Replica {
     /// Returns whether a follower has the entry but may not know that it is committed.
     pub(crate) fn has_unannounced(&self, index: Index) -> bool {
         let raft = &self.raw.raft;

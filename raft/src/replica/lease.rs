@@ -25,7 +25,7 @@ use crate::{
     config::RaftConfig,
     peers::{Peers, advertises_leases},
 };
-use millpond_runtime::{Index, Nanos, Rt, Term};
+use millpond_runtime::{Index, Nanos, Term};
 use raft::eraftpb::{Message, MessageType};
 
 /// Lease state of a leader.
@@ -69,7 +69,7 @@ impl Lease {
     }
 }
 
-impl<R: Rt> Replica<R> {
+impl Replica {
     /// Returns the read index if the lease is valid.
     ///
     /// The reader must wait until this index is applied: followers may be ahead, because a leader

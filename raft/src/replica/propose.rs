@@ -4,10 +4,10 @@ use super::Replica;
 use crate::proposal::{ProposeError, Waiter};
 use bytes::Bytes;
 use millpond_log::Log;
-use millpond_runtime::{Index, Nanos, Rt};
+use millpond_runtime::{Index, Nanos};
 use raft::eraftpb::{Entry, Message, MessageType};
 
-impl<R: Rt> Replica<R> {
+impl Replica {
     /// Fails with `NotLeader` unless the replica is the leader.
     pub(crate) fn require_leader(&self) -> Result<(), ProposeError> {
         if self.is_leader() {
@@ -32,12 +32,7 @@ impl<R: Rt> Replica<R> {
     }
 
     /// Completes the proposals whose entries are applied. `waited` receives each latency.
-    pub(crate) fn complete_proposals(
-        &mut self,
-        log: &Log<R>,
-        now: Nanos,
-        waited: impl FnMut(Nanos),
-    ) {
+    pub(crate) fn complete_proposals(&mut self, log: &Log, now: Nanos, waited: impl FnMut(Nanos)) {
         self.waiters.complete(self.applied, now, |index| log.term_of(self.group, index), waited);
     }
 }

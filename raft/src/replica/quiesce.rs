@@ -18,13 +18,12 @@
 //! obeyed: the leader may have failed since, and that would not be signalled again.
 
 use super::Replica;
-use millpond_runtime::Rt;
 use raft::{
     ProgressState, StateRole,
     eraftpb::{Message, MessageType},
 };
 
-impl<R: Rt> Replica<R> {
+impl Replica {
     pub(crate) fn is_quiescent(&self) -> bool {
         self.quiescent
     }

@@ -6,7 +6,7 @@
 
 use super::Replica;
 use crate::{config::RaftConfig, peers::Peers};
-use millpond_runtime::{GroupId, Index, Nanos, Rt};
+use millpond_runtime::{GroupId, Index, Nanos, Rt, Runtime};
 use raft::ReadState;
 use tokio::sync::oneshot;
 
@@ -48,7 +48,7 @@ impl Reads {
     /// Registers a read and returns its id and result receiver.
     fn register(
         &mut self,
-        rt: &impl Rt,
+        rt: &Runtime,
         index: Option<Index>,
     ) -> Result<(u64, ReadReceiver), ReadError> {
         if self.0.len() >= READS_MAX {
@@ -93,9 +93,9 @@ impl Reads {
     }
 }
 
-impl<R: Rt> Replica<R> {
+impl Replica {
     /// Starts a read that the leader confirms with a majority.
-    pub(crate) fn read_index(&mut self, rt: &R) -> Result<ReadReceiver, ReadError> {
+    pub(crate) fn read_index(&mut self, rt: &Runtime) -> Result<ReadReceiver, ReadError> {
         self.wake();
         if self.leader().is_none() {
             return Err(ReadError::Again);
@@ -106,7 +106,11 @@ impl<R: Rt> Replica<R> {
     }
 
     /// Starts a read that only waits until `index` is applied.
-    pub(crate) fn read_at(&mut self, rt: &R, index: Index) -> Result<ReadReceiver, ReadError> {
+    pub(crate) fn read_at(
+        &mut self,
+        rt: &Runtime,
+        index: Index,
+    ) -> Result<ReadReceiver, ReadError> {
         self.reads.register(rt, Some(index)).map(|(_, receiver)| receiver)
     }
 

@@ -6,7 +6,7 @@ use crate::{
     storage::to_log,
 };
 use millpond_log::{HardState, Log, LogError, Lsn, Members};
-use millpond_runtime::{Index, Nanos, Rt, Term};
+use millpond_runtime::{Index, Nanos, Rt, Runtime, Term};
 use raft::{
     Ready,
     eraftpb::{Entry, Message},
@@ -21,7 +21,7 @@ pub(crate) struct PendingSync {
     pub(crate) messages: Vec<Message>,
 }
 
-impl<R: Rt> Replica<R> {
+impl Replica {
     /// Takes Raft's next `Ready`. The caller must pass it to [`Self::persist`].
     pub(crate) fn next_ready(&mut self) -> Option<Ready> {
         self.raw.has_ready().then(|| self.raw.ready())
@@ -40,8 +40,8 @@ impl<R: Rt> Replica<R> {
     /// goes last.
     pub(crate) fn persist(
         &mut self,
-        rt: &R,
-        log: &Log<R>,
+        rt: &Runtime,
+        log: &Log,
         mut ready: Ready,
     ) -> Result<(), LogError> {
         let vote = ready.hs().map(|hs| (Term(hs.term), hs.vote));
@@ -63,14 +63,14 @@ impl<R: Rt> Replica<R> {
 
     /// Appends the applied index to the journal as the commit index, if it has advanced. Returns
     /// the journal position that makes it durable.
-    pub(crate) fn persist_commit(&mut self, log: &Log<R>) -> Result<Lsn, LogError> {
+    pub(crate) fn persist_commit(&mut self, log: &Log) -> Result<Lsn, LogError> {
         if self.applied > self.hard.commit {
             self.set_hard_state(log, HardState { commit: self.applied, ..self.hard })?;
         }
         Ok(self.last_lsn)
     }
 
-    fn set_hard_state(&mut self, log: &Log<R>, hard: HardState) -> Result<(), LogError> {
+    fn set_hard_state(&mut self, log: &Log, hard: HardState) -> Result<(), LogError> {
         self.last_lsn = log.set_hard_state(self.group, hard)?;
         self.hard = hard;
         Ok(())
@@ -95,7 +95,7 @@ impl<R: Rt> Replica<R> {
     /// Applies a committed membership change.
     pub(crate) fn change_members(
         &mut self,
-        log: &Log<R>,
+        log: &Log,
         entry: &Entry,
         now: Nanos,
     ) -> Result<(), LogError> {

@@ -7,13 +7,12 @@
 
 use super::Replica;
 use crate::members::RaftId;
-use millpond_runtime::Rt;
 use raft::ProgressState;
 
 /// Limit on the entries not yet sent to the target of a leadership transfer.
 const UNSENT_MAX: u64 = 64;
 
-impl<R: Rt> Replica<R> {
+impl Replica {
     /// Starts a leadership transfer if this replica is the leader and `to` is nearly caught up.
     /// Returns whether the transfer started.
     pub(crate) fn begin_transfer(&mut self, to: RaftId) -> bool {

@@ -15,11 +15,11 @@ const SERVED_MAX: usize = 32;
 pub(crate) type Recipient = (GroupId, RaftId);
 
 /// The outgoing snapshots of a driver.
-pub(crate) struct OutgoingSnapshots<R: Rt> {
+pub(crate) struct OutgoingSnapshots {
     groups_max: usize,
     /// Groups whose snapshot is being taken.
     taking: BTreeSet<GroupId>,
-    held: BTreeMap<GroupId, HeldSnapshot<R>>,
+    held: BTreeMap<GroupId, HeldSnapshot>,
     /// Offers whose outcome Raft is waiting for.
     offers: BTreeMap<Recipient, Offered>,
     /// Replicas for which a chunk is being read.
@@ -27,9 +27,9 @@ pub(crate) struct OutgoingSnapshots<R: Rt> {
 }
 
 /// A snapshot retained for sending.
-struct HeldSnapshot<R: Rt> {
+struct HeldSnapshot {
     number: u64,
-    snapshot: Rc<Snapshot<R>>,
+    snapshot: Rc<Snapshot>,
     used: Nanos,
     /// Whether a follower has received the snapshot, so that it can be released unless other
     /// transfers use it.
@@ -45,7 +45,7 @@ struct Offered {
     last_activity: Nanos,
 }
 
-impl<R: Rt> OutgoingSnapshots<R> {
+impl OutgoingSnapshots {
     /// Creates an empty set that refuses to take snapshots of more than `groups_max` groups.
     pub(crate) fn new(groups_max: usize) -> Self {
         Self {
@@ -69,7 +69,7 @@ impl<R: Rt> OutgoingSnapshots<R> {
     }
 
     /// Retains a snapshot for sending, in place of the group's previous one.
-    pub(crate) fn hold(&mut self, group: GroupId, number: u64, snapshot: Snapshot<R>, now: Nanos) {
+    pub(crate) fn hold(&mut self, group: GroupId, number: u64, snapshot: Snapshot, now: Nanos) {
         let held = HeldSnapshot { number, snapshot: Rc::new(snapshot), used: now, done: false };
         self.held.insert(group, held);
     }
@@ -116,7 +116,7 @@ impl<R: Rt> OutgoingSnapshots<R> {
         (group, from): Recipient,
         number: u64,
         now: Nanos,
-    ) -> Option<Rc<Snapshot<R>>> {
+    ) -> Option<Rc<Snapshot>> {
         let held = self.held.get_mut(&group).filter(|held| held.number == number)?;
         (held.used, held.done) = (now, false);
         if let Some(offered) =

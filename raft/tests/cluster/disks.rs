@@ -16,7 +16,7 @@ use millpond_batch::Header;
 use millpond_log::{HardState, Log, ReadLimits};
 use millpond_runtime::{
     GroupId, Index, NodeId, Offset,
-    sim::{DiskFault, DiskImage, SimRt},
+    sim::{DiskFault, DiskImage},
 };
 use std::{collections::BTreeMap, path::PathBuf, rc::Rc, time::Duration};
 
@@ -258,7 +258,7 @@ impl Cluster {
     }
 
     /// Returns whether the log verifies, including data that readers can no longer reach.
-    fn is_verified(&self, node: NodeId, log: &Log<SimRt>, group: GroupId) -> bool {
+    fn is_verified(&self, node: NodeId, log: &Log, group: GroupId) -> bool {
         let log = log.clone();
         !self.sim.node(node).is_up()
             || matches!(
@@ -269,7 +269,7 @@ impl Cluster {
 
     /// Returns whether the whole group is readable, and asserts that readable batches match the
     /// committed ones.
-    fn check_readable(&self, node: NodeId, log: &Log<SimRt>, group: GroupId) -> bool {
+    fn check_readable(&self, node: NodeId, log: &Log, group: GroupId) -> bool {
         let Some(state) = log.state(group).filter(|_| self.sim.node(node).is_up()) else {
             return true;
         };
@@ -372,7 +372,7 @@ impl Cluster {
 }
 
 /// Describes the durable state that a log has lost, if any.
-fn forgot(log: &Log<SimRt>, group: GroupId, (hard, last): &(HardState, Index)) -> Option<String> {
+fn forgot(log: &Log, group: GroupId, (hard, last): &(HardState, Index)) -> Option<String> {
     let Some(now) = log.replica(group) else { return Some(format!("all of group {group}")) };
     let votes =
         (now.hard.term, now.hard.vote) != (hard.term, hard.vote) && now.hard.term <= hard.term;

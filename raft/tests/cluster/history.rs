@@ -7,7 +7,7 @@ use crate::cluster::{
 use bytes::Bytes;
 use millpond_log::Log;
 use millpond_raft::{Driver, RaftId, driver::Counters};
-use millpond_runtime::{GroupId, NodeId, Offset, Term, sim::SimRt};
+use millpond_runtime::{GroupId, NodeId, Offset, Term};
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +21,7 @@ pub(crate) struct Current {
 }
 
 /// The log and driver of one log directory on a running node.
-pub(crate) type LogDir = (Log<SimRt>, Driver<SimRt>);
+pub(crate) type LogDir = (Log, Driver);
 
 /// Observations of all nodes and clients.
 #[derive(Default)]

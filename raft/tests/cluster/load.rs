@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, Header, Producer};
 use millpond_log::{Log, ReadLimits};
 use millpond_raft::{Driver, OutcomeUnknown, ProposeError};
-use millpond_runtime::{GroupId, Offset, Rt, rt::timeout, sim::SimRt};
+use millpond_runtime::{GroupId, Offset, Rt, Runtime, rt::timeout};
 use std::{rc::Rc, time::Duration};
 
 /// Number of non-retrying producers per node and group.
@@ -34,7 +34,7 @@ pub(crate) fn value_of(batch: &Bytes) -> u64 {
 }
 
 /// Sleeps for a random time, longer while the clients are paused.
-async fn pause(rt: &SimRt, history: &History, most_us: u64) {
+async fn pause(rt: &Runtime, history: &History, most_us: u64) {
     let us = rt.rand() % (most_us * history.settings.pause_factor);
     rt.sleep(Duration::from_micros(if history.clients_paused.get() { 100_000 + us } else { us }))
         .await;
@@ -42,9 +42,9 @@ async fn pause(rt: &SimRt, history: &History, most_us: u64) {
 
 /// Reads periodically and checks that all previously acknowledged writes are visible.
 pub(crate) async fn read_on(
-    rt: SimRt,
-    (driver, history): (Driver<SimRt>, Rc<History>),
-    log: Log<SimRt>,
+    rt: Runtime,
+    (driver, history): (Driver, Rc<History>),
+    log: Log,
     group: GroupId,
 ) {
     let (mut before, mut of) = (Offset(0), None);
@@ -91,7 +91,7 @@ pub(crate) async fn read_on(
 }
 
 /// Produces random batches while this replica is the leader.
-pub(crate) async fn send(rt: SimRt, driver: Driver<SimRt>, group: GroupId, history: Rc<History>) {
+pub(crate) async fn send(rt: Runtime, driver: Driver, group: GroupId, history: Rc<History>) {
     loop {
         pause(&rt, &history, 40_000).await;
         if history.clients_paused.get() || !driver.status(group).is_some_and(|status| status.leads)
@@ -117,7 +117,7 @@ pub(crate) async fn send(rt: SimRt, driver: Driver<SimRt>, group: GroupId, histo
 }
 
 /// Resends the group's current batch until it is acknowledged.
-pub(crate) async fn resend(rt: SimRt, driver: Driver<SimRt>, group: GroupId, history: Rc<History>) {
+pub(crate) async fn resend(rt: Runtime, driver: Driver, group: GroupId, history: Rc<History>) {
     loop {
         pause(&rt, &history, 40_000).await;
         if history.clients_paused.get() {

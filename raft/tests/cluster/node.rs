@@ -8,8 +8,7 @@ use bytes::BytesMut;
 use millpond_log::{Log, LogConfig, LogError};
 use millpond_raft::{Driver, Membership, RaftId, accept, change::Change, link, wire::Handshake};
 use millpond_runtime::{
-    Conn, ConnWrite, GroupId, IoError, Listener, NodeId, Offset, Open, Rt, SchedulingClass,
-    sim::SimRt,
+    Conn, ConnWrite, GroupId, IoError, Listener, NodeId, Offset, Open, Rt, Runtime, SchedulingClass,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,18 +32,14 @@ pub(crate) struct Endpoint {
 }
 
 /// Opens the log in a log directory.
-pub(crate) async fn open_log(
-    rt: &SimRt,
-    history: &History,
-    log_dir: u16,
-) -> Result<Log<SimRt>, String> {
+pub(crate) async fn open_log(rt: &Runtime, history: &History, log_dir: u16) -> Result<Log, String> {
     let config = LogConfig { log_dir, ..history.settings.log.clone() };
     let opened =
         Log::open(rt.clone(), PathBuf::from(format!("/data/core-{log_dir:02}")), config).await;
     opened.map(|(log, _)| log).map_err(|error| error.to_string())
 }
 
-pub(crate) async fn run_core(rt: SimRt, endpoint: Endpoint, history: Rc<History>) {
+pub(crate) async fn run_core(rt: Runtime, endpoint: Endpoint, history: Rc<History>) {
     let begun = match count_start(&rt, &history, &endpoint).await {
         Ok(()) => open_log(&rt, &history, endpoint.log_dir).await,
         Err(refused) => Err(refused),
@@ -60,7 +55,7 @@ pub(crate) async fn run_core(rt: SimRt, endpoint: Endpoint, history: Rc<History>
 
 /// Increments the start counter on disk before anything else runs. Rejects a disk whose counter is
 /// behind, because it has lost later votes and acknowledgements.
-async fn count_start(rt: &SimRt, history: &History, endpoint: &Endpoint) -> Result<(), String> {
+async fn count_start(rt: &Runtime, history: &History, endpoint: &Endpoint) -> Result<(), String> {
     let error = |error: IoError| error.to_string();
     let dir = PathBuf::from(format!("/data/starts-{:02}", endpoint.log_dir));
     rt.create_dir_all(&dir).await.map_err(error)?;
@@ -83,7 +78,7 @@ async fn count_start(rt: &SimRt, history: &History, endpoint: &Endpoint) -> Resu
     Ok(())
 }
 
-async fn serve(rt: SimRt, endpoint: Endpoint, history: Rc<History>, log: Log<SimRt>) {
+async fn serve(rt: Runtime, endpoint: Endpoint, history: Rc<History>, log: Log) {
     let Endpoint { node: me, log_dir, peers, at } = endpoint;
     let driver = Driver::start(rt.clone(), log.clone(), history.settings.raft.clone());
     let seen = Rc::clone(&history);
@@ -166,8 +161,8 @@ async fn serve(rt: SimRt, endpoint: Endpoint, history: Rc<History>, log: Log<Sim
 /// Creates this node's replicas, moves the groups it leads to their target nodes, and checks that
 /// each term has one leader.
 async fn reconcile(
-    (rt, driver, history): (SimRt, Driver<SimRt>, Rc<History>),
-    log: Log<SimRt>,
+    (rt, driver, history): (Runtime, Driver, Rc<History>),
+    log: Log,
     (me, log_dir): (NodeId, u16),
 ) {
     loop {
@@ -213,8 +208,8 @@ async fn reconcile(
 /// Rebuilds a broken replica as the catalog would: assigns a new replica id, and drops the old data
 /// once a peer addresses that id.
 fn rebuild(
-    driver: &Driver<SimRt>,
-    log: &Log<SimRt>,
+    driver: &Driver,
+    log: &Log,
     history: &History,
     (group, me): (GroupId, NodeId),
     wanted: usize,
@@ -233,7 +228,7 @@ fn rebuild(
 }
 
 /// Moves a group one step towards its target nodes: learners first, then all voters at once.
-fn rearrange(driver: &Driver<SimRt>, history: &History, group: GroupId, wanted: &BTreeSet<NodeId>) {
+fn rearrange(driver: &Driver, history: &History, group: GroupId, wanted: &BTreeSet<NodeId>) {
     let (Some(members), Some(matched)) = (driver.members(group), driver.matched(group)) else {
         return;
     };

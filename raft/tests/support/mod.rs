@@ -6,8 +6,7 @@ use millpond_batch::{Builder, Compression};
 use millpond_log::{GroupConfig, Log, LogConfig};
 use millpond_raft::{Driver, Membership, RaftConfig, RaftId, accept, link, wire::Handshake};
 use millpond_runtime::{
-    Conn, ConnWrite, CoreId, GroupId, Listener, NodeId, Rt, SchedulingClass,
-    sim::{Sim, SimRt},
+    Conn, ConnWrite, CoreId, GroupId, Listener, NodeId, Rt, Runtime, SchedulingClass, sim::Sim,
 };
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -45,12 +44,7 @@ impl Default for Setup {
 
 impl Setup {
     /// Starts a node. `ready` receives its log and driver once it is reachable.
-    pub(crate) fn boot(
-        &self,
-        sim: &Sim,
-        me: NodeId,
-        ready: impl FnOnce(Log<SimRt>, Driver<SimRt>) + 'static,
-    ) {
+    pub(crate) fn boot(&self, sim: &Sim, me: NodeId, ready: impl FnOnce(Log, Driver) + 'static) {
         let at = |node: NodeId| sim.node(node).addr(PORT);
         let peers =
             NODES.into_iter().filter(|node| *node != me).map(|node| (node, at(node))).collect();
@@ -60,11 +54,11 @@ impl Setup {
 
     async fn run(
         self,
-        rt: SimRt,
+        rt: Runtime,
         me: NodeId,
         peers: Vec<(NodeId, SocketAddr)>,
         at: SocketAddr,
-        ready: impl FnOnce(Log<SimRt>, Driver<SimRt>),
+        ready: impl FnOnce(Log, Driver),
     ) {
         let (log, _) =
             Log::open(rt.clone(), PathBuf::from("/data/core-00"), self.log).await.unwrap();

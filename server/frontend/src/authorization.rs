@@ -15,11 +15,11 @@ use millpond_runtime::{Rt, rt::TransportSecurity};
 use millpond_wire::messages::Failure;
 use std::collections::BTreeSet;
 
-impl<R: Rt> Frontend<R> {
+impl Frontend {
     /// Whether the client may perform an operation on a resource.
     pub(crate) fn may(
         &self,
-        conn: &Conn<R>,
+        conn: &Conn,
         operation: Operation,
         resource: ResourceType,
         name: &str,
@@ -34,21 +34,21 @@ impl<R: Rt> Frontend<R> {
     ///
     /// The conflicts hold data of all replicated topics, and an operator applies what they hold. So
     /// they also need the right to administer the cluster.
-    fn is_restricted(&self, conn: &Conn<R>, operation: Operation, topic: &str) -> bool {
+    fn is_restricted(&self, conn: &Conn, operation: Operation, topic: &str) -> bool {
         let uses_conflicts = topic == CONFLICTS && operation != Operation::Describe;
         is_secret(conn, operation, topic)
             || (uses_conflicts && !self.may_cluster(conn, Operation::Alter))
     }
 
     /// Whether the client may perform an operation on the cluster.
-    pub(crate) fn may_cluster(&self, conn: &Conn<R>, operation: Operation) -> bool {
+    pub(crate) fn may_cluster(&self, conn: &Conn, operation: Operation) -> bool {
         self.may(conn, operation, ResourceType::Cluster, CLUSTER)
     }
 
     /// Whether the client may perform an operation on at least one resource of this type.
     pub(crate) fn may_some(
         &self,
-        conn: &Conn<R>,
+        conn: &Conn,
         operation: Operation,
         resource: ResourceType,
     ) -> bool {
@@ -59,7 +59,7 @@ impl<R: Rt> Frontend<R> {
 
     /// Whether the client may obtain a producer id, for which write access to any topic suffices
     /// (KIP-679).
-    pub(crate) fn may_write_somewhere(&self, conn: &Conn<R>) -> bool {
+    pub(crate) fn may_write_somewhere(&self, conn: &Conn) -> bool {
         self.may_cluster(conn, Operation::IdempotentWrite)
             || self.may_some(conn, Operation::Write, ResourceType::Topic)
     }
@@ -69,7 +69,7 @@ impl<R: Rt> Frontend<R> {
     /// Without `--authorize` these are all that apply to the resource.
     pub(crate) fn authorized_operations(
         &self,
-        conn: &Conn<R>,
+        conn: &Conn,
         resource: ResourceType,
         name: &str,
     ) -> i32 {
@@ -81,13 +81,13 @@ impl<R: Rt> Frontend<R> {
     }
 
     /// Whether the client may create this topic.
-    pub(crate) fn may_create(&self, conn: &Conn<R>, topic: &str) -> bool {
+    pub(crate) fn may_create(&self, conn: &Conn, topic: &str) -> bool {
         (self.may_cluster(conn, Operation::Create)
             && !self.is_restricted(conn, Operation::Create, topic))
             || self.may(conn, Operation::Create, ResourceType::Topic, topic)
     }
 
-    fn decide(&self, conn: &Conn<R>, allows: impl FnOnce(&str, &str) -> bool) -> bool {
+    fn decide(&self, conn: &Conn, allows: impl FnOnce(&str, &str) -> bool) -> bool {
         let security = &self.core.config.security;
         if !security.authorize || is_node(conn) {
             return true;
@@ -101,7 +101,7 @@ impl<R: Rt> Frontend<R> {
     /// share. The connection caches the last group that passed.
     pub(crate) async fn check_share(
         &self,
-        conn: &Conn<R>,
+        conn: &Conn,
         group: &str,
     ) -> Result<Result<(), Refused>, Failure> {
         if conn.checked_group.borrow().as_deref() == Some(group) {
@@ -118,7 +118,7 @@ impl<R: Rt> Frontend<R> {
     /// Returns the topics on which the operation is denied, checking each once.
     pub(crate) fn denied<'a>(
         &self,
-        conn: &Conn<R>,
+        conn: &Conn,
         operation: Operation,
         topics: impl Iterator<Item = &'a str>,
     ) -> BTreeSet<String> {
@@ -139,7 +139,7 @@ impl<R: Rt> Frontend<R> {
     /// Removes the unauthorized items from `items` and returns them.
     pub(crate) fn remove_unauthorized<T>(
         &self,
-        conn: &Conn<R>,
+        conn: &Conn,
         (operation, resource): (Operation, ResourceType),
         items: &mut Vec<T>,
         name: impl Fn(&T) -> &str,
@@ -156,21 +156,21 @@ impl<R: Rt> Frontend<R> {
 }
 
 /// Whether the peer is a node or has a node certificate.
-pub(crate) fn is_node<R: Rt>(conn: &Conn<R>) -> bool {
+pub(crate) fn is_node(conn: &Conn) -> bool {
     conn.from_node.get() != 0 || conn.transport_security.get() == TransportSecurity::Node
 }
 
 /// Whether an operation would show a client the catalog's records: with them it could guess the
 /// passwords of all users. No ACL permits that, nor any use of the unfinished results of `$out`
 /// or of dropped collections.
-pub(crate) fn is_secret<R: Rt>(conn: &Conn<R>, operation: Operation, topic: &str) -> bool {
+pub(crate) fn is_secret(conn: &Conn, operation: Operation, topic: &str) -> bool {
     let has_hidden_database = topic.split_once('.').is_some_and(|(prefix, _)| is_hidden(prefix));
     (has_hidden_database || (operation == Operation::Read && topic == META)) && !is_node(conn)
 }
 
 /// Whether the peer may act as a node: always if TLS and authentication are off, otherwise only
 /// with a node certificate.
-pub(crate) fn may_be_node<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>) -> bool {
+pub(crate) fn may_be_node(frontend: &Frontend, conn: &Conn) -> bool {
     !(frontend.core.config.tls || frontend.core.config.authenticate)
         || conn.transport_security.get() == TransportSecurity::Node
 }

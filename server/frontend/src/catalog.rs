@@ -8,7 +8,7 @@ use std::{rc::Rc, time::Duration};
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Tries to catch up on metadata. On failure or timeout the caller uses the local catalog.
-pub(crate) async fn refresh_catalog<R: Rt>(frontend: &Rc<Frontend<R>>) {
+pub(crate) async fn refresh_catalog(frontend: &Rc<Frontend>) {
     if frontend.core.is_member() {
         let _ = timeout(&frontend.core.rt, CATCH_UP_TIMEOUT, frontend.core.catch_up()).await;
     }

@@ -24,7 +24,7 @@ use millpond_node::{
     partition::Produced,
     produce::{Attempts, Outcome},
 };
-use millpond_runtime::{Nanos, Rt, TransportSecurity};
+use millpond_runtime::{Nanos, TransportSecurity};
 use millpond_telemetry::metrics::RequestKind;
 use millpond_wire::messages::Kind;
 use std::{
@@ -106,7 +106,7 @@ pub(crate) enum DeferredRequest {
 }
 
 /// Protocol-specific data needed to encode a produce response.
-pub(crate) enum ProduceContext<R: Rt> {
+pub(crate) enum ProduceContext {
     /// The native protocol.
     Native {
         /// Correlation id.
@@ -115,15 +115,15 @@ pub(crate) enum ProduceContext<R: Rt> {
         throttle_ms: u32,
     },
     /// The Kafka protocol.
-    Kafka(EncodeProduceResponse<R>),
+    Kafka(EncodeProduceResponse),
 }
 
 /// Encodes a response frame from the results of the batches, in request order.
-type EncodeProduceResponse<R> =
-    Box<dyn FnOnce(&Frontend<R>, &[Result<Produced, NodeError>]) -> Vec<Bytes>>;
+type EncodeProduceResponse =
+    Box<dyn FnOnce(&Frontend, &[Result<Produced, NodeError>]) -> Vec<Bytes>>;
 
 /// An entry of the response queue.
-pub(crate) enum PendingResponse<R: Rt> {
+pub(crate) enum PendingResponse {
     /// An encoded response.
     Ready {
         /// Request kind.
@@ -136,11 +136,11 @@ pub(crate) enum PendingResponse<R: Rt> {
     /// Batches that were appended, or are on their way.
     Produced {
         /// Data for encoding the response.
-        context: ProduceContext<R>,
+        context: ProduceContext,
         /// When the request was fully received.
         began: Nanos,
         /// One per batch; mostly one.
-        outcomes: Outcomes<R>,
+        outcomes: Outcomes,
         /// Memory permit, if the request has many batches.
         permit: Option<MemoryPermit>,
     },
@@ -148,7 +148,7 @@ pub(crate) enum PendingResponse<R: Rt> {
     /// failure closes the connection.
     Unacknowledged {
         /// One per batch.
-        outcomes: Vec<Outcome<R>>,
+        outcomes: Vec<Outcome>,
         /// Memory permit, if the request has many batches.
         permit: Option<MemoryPermit>,
     },
@@ -177,7 +177,7 @@ impl DeferredRequest {
     }
 }
 
-impl<R: Rt> PendingResponse<R> {
+impl PendingResponse {
     /// Memory charged for this entry, in bytes.
     fn cost(&self) -> usize {
         let more = match self {
@@ -195,14 +195,14 @@ impl<R: Rt> PendingResponse<R> {
 }
 
 /// The outcomes of a produce request, one per batch.
-pub(crate) enum Outcomes<R: Rt> {
+pub(crate) enum Outcomes {
     /// A single batch: the common case.
-    One(Outcome<R>),
+    One(Outcome),
     /// In the order of the batches.
-    Many(Vec<Outcome<R>>),
+    Many(Vec<Outcome>),
 }
 
-impl<R: Rt> Outcomes<R> {
+impl Outcomes {
     /// Converts the result of each batch with `convert`. The outcomes must be ready.
     pub(crate) fn into_results<T>(
         self,
@@ -221,7 +221,7 @@ impl<R: Rt> Outcomes<R> {
         }
     }
 
-    pub(crate) fn each(&mut self) -> &mut [Outcome<R>] {
+    pub(crate) fn each(&mut self) -> &mut [Outcome] {
         match self {
             Self::One(one) => std::slice::from_mut(one),
             Self::Many(many) => many,
@@ -237,7 +237,7 @@ impl<R: Rt> Outcomes<R> {
 }
 
 /// State shared by a connection's reader and writer tasks. Timestamps are monotonic; 0 means unset.
-pub(crate) struct Conn<R: Rt> {
+pub(crate) struct Conn {
     pub(crate) id: u64,
     pub(crate) peer: SocketAddr,
     /// Transport security and certificate kind, set once the connection is open.
@@ -264,7 +264,7 @@ pub(crate) struct Conn<R: Rt> {
     pub(crate) attempts: Attempts,
     /// From the `Hello`.
     pub(crate) client_id: RefCell<Rc<str>>,
-    pub(crate) responses: RefCell<VecDeque<PendingResponse<R>>>,
+    pub(crate) responses: RefCell<VecDeque<PendingResponse>>,
     /// Memory of responses that are queued, being built or being sent, in bytes.
     cost: Cell<usize>,
     /// Deferred requests that are queued or being carried out.
@@ -322,7 +322,7 @@ pub(crate) struct TransactionalProducer {
     pub(crate) epoch: i16,
 }
 
-impl<R: Rt> Conn<R> {
+impl Conn {
     pub(crate) fn new(id: u64, peer: SocketAddr, now: Nanos, queued: Rc<Queued>) -> Self {
         Self {
             id,
@@ -367,7 +367,7 @@ impl<R: Rt> Conn<R> {
     }
 
     /// Queues a response and wakes the writer if the queue was empty.
-    pub(crate) fn push(&self, response: PendingResponse<R>) {
+    pub(crate) fn push(&self, response: PendingResponse) {
         self.add_cost(response.cost() as isize);
         if matches!(response, PendingResponse::Deferred { .. }) {
             self.deferred.set(self.deferred.get() + 1);
@@ -444,7 +444,7 @@ impl<R: Rt> Conn<R> {
     }
 
     /// Dequeues the next response. Its memory stays charged until [`Conn::sent`].
-    pub(crate) fn pop(&self) -> Option<PendingResponse<R>> {
+    pub(crate) fn pop(&self) -> Option<PendingResponse> {
         let response = self.responses.borrow_mut().pop_front();
         if let Some(response) = &response {
             self.cost_dequeued.set(self.cost_dequeued.get() + response.cost());
@@ -538,7 +538,7 @@ impl<R: Rt> Conn<R> {
     }
 }
 
-impl<R: Rt> Drop for Conn<R> {
+impl Drop for Conn {
     fn drop(&mut self) {
         self.add_cost(-(self.cost.get() as isize));
     }

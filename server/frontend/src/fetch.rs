@@ -15,9 +15,9 @@ use std::rc::Rc;
 
 /// Executes a fetch within the connection's size limit and charges the client's quota. Also
 /// returns the throttle time, in milliseconds.
-pub(crate) async fn execute_fetch<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(crate) async fn execute_fetch(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &ReadRequest,
     request_permit: &mut RequestPermit,
 ) -> (Fetched, u32) {
@@ -35,7 +35,7 @@ pub(crate) async fn execute_fetch<R: Rt>(
 
 /// Returns the fetch size limit: the connection's adaptive limit, or the minimum under memory
 /// pressure.
-fn fetch_bytes<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>) -> usize {
+fn fetch_bytes(frontend: &Frontend, conn: &Conn) -> usize {
     let core = &frontend.core;
     let wanted = if core.memory.fetch_responses().has_waiters() {
         FETCH_BYTES_FIRST

@@ -49,7 +49,10 @@ mod writer;
 use conn::{Conn, Protocol, Queued};
 use millpond_metadata::quota::Direction;
 use millpond_node::{Core, budget::Pool};
-use millpond_runtime::{Conn as _, ConnWrite as _, IoError, Listener, Nanos, Rt, SchedulingClass};
+use millpond_runtime::{
+    AnyListener, Conn as _, ConnWrite as _, IoError, Listener, Nanos, Rt, Runtime, SchedulingClass,
+    Socket,
+};
 use millpond_wire::{
     frame::{Flags, encode},
     messages::{Code, Failure, Kind},
@@ -80,9 +83,9 @@ const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 64 * 1024;
 const LEN_BYTES: usize = 4;
 
 /// The frontend of one core.
-pub struct Frontend<R: Rt> {
-    core: Rc<Core<R>>,
-    conns: RefCell<BTreeMap<u64, Rc<Conn<R>>>>,
+pub struct Frontend {
+    core: Rc<Core>,
+    conns: RefCell<BTreeMap<u64, Rc<Conn>>>,
     next_conn: Cell<u64>,
     /// The shared port and the per-core ports, for metadata responses.
     port: u16,
@@ -107,25 +110,25 @@ pub struct Frontend<R: Rt> {
 }
 
 /// The sockets of a core, bound and not yet served.
-pub struct Listeners<R: Rt> {
-    all: R::Listener,
-    own: R::Listener,
-    mongo: Option<R::Listener>,
+pub struct Listeners {
+    all: AnyListener,
+    own: AnyListener,
+    mongo: Option<AnyListener>,
 }
 
-impl<R: Rt> Listeners<R> {
+impl Listeners {
     /// Binds a core's shared and dedicated sockets.
     ///
     /// The dedicated socket is exclusive, which detects a second server: both could bind the shared
     /// port and would split the clients.
-    pub async fn bind(rt: &R, all: SocketAddr, own: SocketAddr) -> Result<Self, IoError> {
+    pub async fn bind(rt: &Runtime, all: SocketAddr, own: SocketAddr) -> Result<Self, IoError> {
         Ok(Self { all: rt.listen(all).await?, own: rt.listen_exclusive(own).await?, mongo: None })
     }
 
     /// Binds a further socket that all cores share, and that serves only MongoDB's protocol.
     ///
     /// Core 0 must call this first. It fails if another server listens there.
-    pub async fn bind_mongo(&mut self, rt: &R, at: SocketAddr) -> Result<(), IoError> {
+    pub async fn bind_mongo(&mut self, rt: &Runtime, at: SocketAddr) -> Result<(), IoError> {
         if rt.core().0 == 0 {
             drop(rt.listen_exclusive(at).await?);
         }
@@ -139,9 +142,9 @@ impl<R: Rt> Listeners<R> {
     }
 }
 
-impl<R: Rt> Frontend<R> {
+impl Frontend {
     /// Starts serving on a core's sockets. `ports` lists the dedicated ports of all cores.
-    pub fn serve(core: &Rc<Core<R>>, bound: Listeners<R>, ports: Arc<[u16]>) -> Rc<Self> {
+    pub fn serve(core: &Rc<Core>, bound: Listeners, ports: Arc<[u16]>) -> Rc<Self> {
         let plan = &core.memory.plan();
         let connections_max = |lent_bytes| {
             core.config.connections_per_core(ports.len(), core.identity.log_dirs.into(), lent_bytes)
@@ -174,7 +177,7 @@ impl<R: Rt> Frontend<R> {
         frontend
     }
 
-    async fn accept(self: Rc<Self>, listener: R::Listener, protocol: Option<Protocol>) {
+    async fn accept(self: Rc<Self>, listener: AnyListener, protocol: Option<Protocol>) {
         while !self.core.lifecycle.is_stopping() {
             let stopping = async {
                 self.core.shared.reached(|stage| *stage == millpond_node::Stage::Stopping).await;
@@ -203,7 +206,7 @@ impl<R: Rt> Frontend<R> {
         }
     }
 
-    fn add_connection(self: &Rc<Self>, socket: R::Conn, protocol: Option<Protocol>) {
+    fn add_connection(self: &Rc<Self>, socket: Socket, protocol: Option<Protocol>) {
         let peer = socket.peer();
         if self.conns.borrow().len() >= self.connections_max()
             && !self.close_oldest_unauthenticated()
@@ -276,7 +279,7 @@ impl<R: Rt> Frontend<R> {
     }
 
     /// Performs the TLS handshake, if configured. Returns `None` on failure, timeout or shutdown.
-    async fn open(&self, conn: &Conn<R>, socket: R::Conn) -> Option<R::Conn> {
+    async fn open(&self, conn: &Conn, socket: Socket) -> Option<Socket> {
         let opened = async { Some(socket.open().await) };
         let ended = async {
             while !self.core.lifecycle.is_stopping() && !conn.dead.get() {
@@ -313,8 +316,8 @@ impl<R: Rt> Frontend<R> {
     /// Spawns the writer task in the writer's current scheduling class.
     fn spawn_writer(
         self: &Rc<Self>,
-        conn: Rc<Conn<R>>,
-        writer: Writer<<R::Conn as millpond_runtime::Conn>::Write>,
+        conn: Rc<Conn>,
+        writer: Writer<<Socket as millpond_runtime::Conn>::Write>,
     ) {
         let (frontend, class) = (Rc::clone(self), writer.class());
         let writing = Box::pin(async move {
@@ -328,17 +331,17 @@ impl<R: Rt> Frontend<R> {
 
     /// Returns the id of a connection within the node. Some of MongoDB's drivers read it as a
     /// positive 32-bit number.
-    fn connection_id(&self, conn: &Conn<R>) -> u64 {
+    fn connection_id(&self, conn: &Conn) -> u64 {
         (conn.id * self.core.cores() as u64 + u64::from(self.core.id().0)) % i32::MAX as u64 + 1
     }
 
     /// Whether the client must still authenticate before it is served.
-    fn needs_authentication(&self, conn: &Conn<R>) -> bool {
+    fn needs_authentication(&self, conn: &Conn) -> bool {
         self.core.config.authenticate && !conn.is_authenticated()
     }
 
     /// Maximum frame size for this client, in bytes, excluding the length prefix.
-    fn frame_bytes_max_of(&self, conn: &Conn<R>) -> usize {
+    fn frame_bytes_max_of(&self, conn: &Conn) -> usize {
         if self.needs_authentication(conn) {
             UNAUTHENTICATED_FRAME_BYTES_MAX.min(self.frame_bytes_max)
         } else {
@@ -348,7 +351,7 @@ impl<R: Rt> Frontend<R> {
 
     /// Charges bytes to the client's quota and pauses reading if it is exceeded. Returns the
     /// throttle time in ms.
-    fn charge(&self, conn: &Conn<R>, now: Nanos, direction: Direction, bytes: u64) -> u32 {
+    fn charge(&self, conn: &Conn, now: Nanos, direction: Direction, bytes: u64) -> u32 {
         let principal = conn.principal.borrow();
         let entity =
             (principal.strip_prefix("User:").unwrap_or(&principal), &**conn.client_id.borrow());
@@ -359,7 +362,7 @@ impl<R: Rt> Frontend<R> {
     }
 
     /// Records the end of one of a connection's two tasks and removes the connection after both.
-    fn task_ended(&self, conn: &Conn<R>) {
+    fn task_ended(&self, conn: &Conn) {
         if conn.one_task_ended() {
             self.conns.borrow_mut().remove(&conn.id);
             self.core.activity.disconnect(self.connection_id(conn));

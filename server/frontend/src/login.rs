@@ -33,7 +33,7 @@ impl From<ScramError> for LoginError {
 }
 
 /// Selects the mechanism. Returns false if it is not available.
-pub(crate) fn choose<R: Rt>(conn: &Conn<R>, name: &str) -> bool {
+pub(crate) fn choose(conn: &Conn, name: &str) -> bool {
     let chosen = SaslMechanism::all(conn.transport_security.get()).find(|way| way.name() == name);
     if let Some(way) = chosen
         && !matches!(&*conn.login.borrow(), Login::Refused)
@@ -44,9 +44,9 @@ pub(crate) fn choose<R: Rt>(conn: &Conn<R>, name: &str) -> bool {
 }
 
 /// Processes one authentication message and returns the server's response.
-pub(crate) async fn advance<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+pub(crate) async fn advance(
+    frontend: &Frontend,
+    conn: &Conn,
     message: &[u8],
 ) -> Result<Vec<u8>, LoginError> {
     let step = match conn.login.replace(Login::Refused) {
@@ -88,11 +88,7 @@ enum Step {
     Authenticated(String, Vec<u8>),
 }
 
-fn begin<R: Rt>(
-    frontend: &Frontend<R>,
-    mechanism: Mechanism,
-    message: &[u8],
-) -> Result<Step, ScramError> {
+fn begin(frontend: &Frontend, mechanism: Mechanism, message: &[u8]) -> Result<Step, ScramError> {
     let catalog = frontend.core.catalog.borrow();
     let find = |user: &str| catalog.credential(user, mechanism).cloned();
     let (scram, response) = Scram::begin(
@@ -106,13 +102,13 @@ fn begin<R: Rt>(
 }
 
 /// Returns the source of fake credentials for unknown users.
-fn fake_credentials<R: Rt>(frontend: &Frontend<R>, mechanism: Mechanism) -> FakeCredentials {
+fn fake_credentials(frontend: &Frontend, mechanism: Mechanism) -> FakeCredentials {
     let catalog = frontend.core.catalog.borrow();
     catalog.fake_credentials(mechanism, &frontend.core.config.fake_credentials)
 }
 
 /// Checks a PLAIN password (RFC 4616), taking equally long for unknown users.
-async fn plain<R: Rt>(frontend: &Frontend<R>, message: &[u8]) -> Result<String, ScramError> {
+async fn plain(frontend: &Frontend, message: &[u8]) -> Result<String, ScramError> {
     let text =
         std::str::from_utf8(message).map_err(|_| ScramError::Malformed("it is not UTF-8"))?;
     let mut parts = text.split('\0');
@@ -139,7 +135,7 @@ async fn plain<R: Rt>(frontend: &Frontend<R>, message: &[u8]) -> Result<String, 
 }
 
 /// Returns a user's mechanism and credential, or fake ones, and whether the user exists.
-fn credential_or_fake<R: Rt>(frontend: &Frontend<R>, user: &str) -> (Mechanism, Credential, bool) {
+fn credential_or_fake(frontend: &Frontend, user: &str) -> (Mechanism, Credential, bool) {
     let catalog = frontend.core.catalog.borrow();
     let found = Mechanism::ALL.into_iter().find_map(|mechanism| {
         Some((mechanism, catalog.credential(user, mechanism)?.clone(), true))

@@ -13,7 +13,7 @@ use bytes::BytesMut;
 use millpond_metadata::catalog::{DiskGeneration, LogDirId};
 use millpond_node::{calls, shared::ForeignContact};
 use millpond_raft::{LinkError, wire::Handshake};
-use millpond_runtime::{ConnRead, Nanos, Rt};
+use millpond_runtime::{ConnRead, Nanos, Rt, Socket};
 use millpond_wire::{
     frame::{Decoder, HEAD_BYTES},
     messages::Kind,
@@ -46,10 +46,10 @@ enum End {
 type FinalResponse = (Kind, bytes::Bytes);
 
 /// Reads until the client or the node ends it. `protocol` is that of the listener, if it has one.
-pub(crate) async fn run<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Rc<Conn<R>>,
-    mut socket: <R::Conn as millpond_runtime::Conn>::Read,
+pub(crate) async fn run(
+    frontend: &Rc<Frontend>,
+    conn: &Rc<Conn>,
+    mut socket: <Socket as millpond_runtime::Conn>::Read,
     protocol: Option<Protocol>,
 ) {
     let end = read(frontend, conn, &mut socket, protocol).await;
@@ -86,9 +86,9 @@ pub(crate) async fn run<R: Rt>(
     }
 }
 
-async fn read<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Rc<Conn<R>>,
+async fn read(
+    frontend: &Rc<Frontend>,
+    conn: &Rc<Conn>,
     socket: &mut impl ConnRead,
     protocol: Option<Protocol>,
 ) -> End {
@@ -145,11 +145,7 @@ async fn read<R: Rt>(
 
 /// Reserves buffer capacity for the next read, waiting until memory is available or the connection
 /// is dead.
-async fn reserve_buffer<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Rc<Conn<R>>,
-    receive: &mut ReceiveBuffer,
-) {
+async fn reserve_buffer(frontend: &Rc<Frontend>, conn: &Rc<Conn>, receive: &mut ReceiveBuffer) {
     loop {
         let made = async {
             receive.reserve(frontend).await;
@@ -166,9 +162,9 @@ async fn reserve_buffer<R: Rt>(
 }
 
 /// Dispatches all complete frames.
-async fn dispatch_frames<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Rc<Conn<R>>,
+async fn dispatch_frames(
+    frontend: &Rc<Frontend>,
+    conn: &Rc<Conn>,
     receive: &mut ReceiveBuffer,
 ) -> Result<(), End> {
     let mut now = frontend.core.rt.mono();
@@ -222,9 +218,9 @@ async fn dispatch_frames<R: Rt>(
 }
 
 /// Dispatches the first frame. Returns false if it is incomplete.
-async fn dispatch_frame<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Rc<Conn<R>>,
+async fn dispatch_frame(
+    frontend: &Rc<Frontend>,
+    conn: &Rc<Conn>,
     receive: &mut ReceiveBuffer,
     now: Nanos,
 ) -> Result<bool, End> {
@@ -263,9 +259,9 @@ fn is_link(buf: &[u8]) -> bool {
 }
 
 /// Executes the calls of a peer until the link closes.
-async fn serve_call_link<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+async fn serve_call_link(
+    frontend: &Frontend,
+    conn: &Conn,
     socket: &mut impl ConnRead,
     buf: BytesMut,
 ) {
@@ -285,9 +281,9 @@ async fn serve_call_link<R: Rt>(
 }
 
 /// Receives Raft messages from a peer until the link closes.
-async fn serve_raft_link<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Rc<Conn<R>>,
+async fn serve_raft_link(
+    frontend: &Rc<Frontend>,
+    conn: &Rc<Conn>,
     socket: &mut impl ConnRead,
     buf: BytesMut,
 ) {
@@ -341,7 +337,7 @@ async fn serve_raft_link<R: Rt>(
 }
 
 /// Discards input until the client closes or [`LINGER`] expires.
-async fn linger<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, socket: &mut impl ConnRead) {
+async fn linger(frontend: &Frontend, conn: &Conn, socket: &mut impl ConnRead) {
     let rt = &frontend.core.rt;
     let mut thrown = BytesMut::with_capacity(LINGER_BYTES);
     let throw = async {

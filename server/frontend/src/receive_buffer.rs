@@ -15,7 +15,7 @@
 use crate::{Frontend, conn::Protocol, overflow::OverflowPermit};
 use bytes::BytesMut;
 use millpond_node::budget::MemoryPermit;
-use millpond_runtime::{Nanos, Rt};
+use millpond_runtime::Nanos;
 use millpond_wire::frame::HEAD_BYTES;
 
 /// Buffer size of an idle connection, in bytes.
@@ -103,7 +103,7 @@ impl ReceiveBuffer {
 
     /// Reserves capacity for the next read, waiting for memory if a partial frame needs it. Cancel
     /// safe.
-    pub(crate) async fn reserve<R: Rt>(&mut self, frontend: &Frontend<R>) {
+    pub(crate) async fn reserve(&mut self, frontend: &Frontend) {
         let spare = self.buf.capacity() - self.buf.len();
         if self.buf.is_empty() {
             return self.reserve_empty(frontend, spare);
@@ -127,7 +127,7 @@ impl ReceiveBuffer {
 
     /// Reserves capacity when the buffer is empty. Never waits, because small reads are not
     /// charged.
-    fn reserve_empty<R: Rt>(&mut self, frontend: &Frontend<R>, spare: usize) {
+    fn reserve_empty(&mut self, frontend: &Frontend, spare: usize) {
         // Keep using the spare capacity only if it is large enough for a useful read.
         if self.overflow.is_none() && spare > 0 && spare >= self.target / 2 {
             return;
@@ -171,7 +171,7 @@ impl ReceiveBuffer {
     }
 
     /// Charges a buffer of `size` bytes in all, if that needs no waiting.
-    fn try_charge<R: Rt>(&mut self, frontend: &Frontend<R>, size: usize) -> bool {
+    fn try_charge(&mut self, frontend: &Frontend, size: usize) -> bool {
         let Some(missing) = self.missing(size) else { return true };
         match frontend.receiving.try_take(missing) {
             Some(more) => {
@@ -195,7 +195,7 @@ impl ReceiveBuffer {
         }
     }
 
-    async fn wait_charge<R: Rt>(&mut self, frontend: &Frontend<R>, size: usize) {
+    async fn wait_charge(&mut self, frontend: &Frontend, size: usize) {
         let Some(missing) = self.missing(size) else { return };
         let memory = async { (Some(frontend.receiving.take(missing).await), None) };
         // Connections that queue up slow requests always have a new frame. They would be the newest

@@ -7,7 +7,6 @@ use crate::{Frontend, conn::Conn};
 use millpond_coordinator::classic::Described;
 use millpond_kafka::consumer;
 use millpond_metadata::security::acl::{Operation, ResourceType};
-use millpond_runtime::Rt;
 use millpond_wire::messages::{DescribeGroupReply, FetchOffsetsReply, GroupHeartbeatReply};
 
 /// A response that can name topics which the request did not.
@@ -17,11 +16,7 @@ pub(crate) trait NamesTopics {
 }
 
 /// Returns `response` without the topics that the client may not describe.
-pub(crate) fn redact<R: Rt, M: NamesTopics>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
-    mut response: M,
-) -> M {
+pub(crate) fn redact<M: NamesTopics>(frontend: &Frontend, conn: &Conn, mut response: M) -> M {
     response
         .retain_topics(|topic| frontend.may(conn, Operation::Describe, ResourceType::Topic, topic));
     response

@@ -34,7 +34,7 @@ const PRESSURE_INTERVAL: Duration = Duration::from_millis(250);
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 
 /// Spawns the timeout task, which runs until the frontend is dropped.
-pub(crate) fn start<R: Rt>(frontend: &Rc<Frontend<R>>) {
+pub(crate) fn start(frontend: &Rc<Frontend>) {
     let here = Rc::downgrade(frontend);
     let rt = frontend.core.rt.clone();
     frontend.core.rt.spawn("connection timeouts", SchedulingClass::Serve, async move {
@@ -59,7 +59,7 @@ struct MemoryPressure {
 }
 
 impl MemoryPressure {
-    fn of<R: Rt>(frontend: &Frontend<R>) -> Self {
+    fn of(frontend: &Frontend) -> Self {
         let core = &frontend.core;
         Self {
             receiving: frontend.receiving.has_waiters(),
@@ -75,7 +75,7 @@ impl MemoryPressure {
     }
 }
 
-fn check_connections<R: Rt>(frontend: &Frontend<R>, now: Nanos, pressure: MemoryPressure) {
+fn check_connections(frontend: &Frontend, now: Nanos, pressure: MemoryPressure) {
     let conns = frontend.conns.borrow();
     let idle_after = if pressure.receiving { PRESSURE_TIMEOUT } else { IDLE_AFTER };
     // A connection that was closed may still wait for a request.
@@ -98,7 +98,7 @@ fn since(from: Nanos, now: Nanos) -> Duration {
 }
 
 /// Returns the reason to close a connection that has timed out.
-fn overdue<R: Rt>(conn: &Conn<R>, now: Nanos, needs_authentication: bool) -> Option<&'static str> {
+fn overdue(conn: &Conn, now: Nanos, needs_authentication: bool) -> Option<&'static str> {
     let (began, len) = conn.partial.get();
     let receiving = since(conn.receiving.get(), now);
     if since(conn.opened, now) > HELLO_WITHIN {
@@ -126,8 +126,8 @@ fn overdue<R: Rt>(conn: &Conn<R>, now: Nanos, needs_authentication: bool) -> Opt
 }
 
 /// Returns the reason to close a connection under memory pressure.
-fn overdue_under_pressure<R: Rt>(
-    conn: &Conn<R>,
+fn overdue_under_pressure(
+    conn: &Conn,
     now: Nanos,
     pressure: MemoryPressure,
 ) -> Option<&'static str> {

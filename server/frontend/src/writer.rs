@@ -76,9 +76,9 @@ impl<W> Writer<W> {
 
 /// Writes until the last response is sent. Returns the writer if it must continue in another
 /// scheduling class.
-pub(crate) async fn run<R: Rt, W: ConnWrite>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Rc<Conn<R>>,
+pub(crate) async fn run<W: ConnWrite>(
+    frontend: &Rc<Frontend>,
+    conn: &Rc<Conn>,
     mut writer: Writer<W>,
 ) -> Option<Writer<W>> {
     match write(frontend, conn, &mut writer).await {
@@ -122,10 +122,7 @@ enum Ended {
 }
 
 /// Runs `work`, cancelling it if the connection is killed.
-async fn unless_killed<R: Rt, T>(
-    conn: &Conn<R>,
-    work: impl Future<Output = T>,
-) -> Result<T, Ended> {
+async fn unless_killed<T>(conn: &Conn, work: impl Future<Output = T>) -> Result<T, Ended> {
     let killed = async {
         conn.killed.wait().await;
         Err(Ended::Killed)
@@ -137,9 +134,9 @@ async fn unless_killed<R: Rt, T>(
     }
 }
 
-async fn write<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Rc<Conn<R>>,
+async fn write(
+    frontend: &Rc<Frontend>,
+    conn: &Rc<Conn>,
     writer: &mut Writer<impl ConnWrite>,
 ) -> Result<Done, Ended> {
     let Writer { socket, out, class } = writer;
@@ -196,10 +193,7 @@ async fn write<R: Rt>(
 }
 
 /// Waits for batches with `acks=0`, and ends the connection if one has failed.
-async fn check_unacknowledged<R: Rt>(
-    conn: &Conn<R>,
-    outcomes: Vec<Outcome<R>>,
-) -> Result<(), Ended> {
+async fn check_unacknowledged(conn: &Conn, outcomes: Vec<Outcome>) -> Result<(), Ended> {
     for mut outcome in outcomes {
         unless_killed(conn, outcome.wait()).await?;
         if let Outcome::Done(Err(failure)) = outcome {
@@ -214,9 +208,9 @@ async fn check_unacknowledged<R: Rt>(
 }
 
 /// Executes a deferred request and adds its response to the outbox.
-async fn execute_deferred<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Rc<Conn<R>>,
+async fn execute_deferred(
+    frontend: &Rc<Frontend>,
+    conn: &Rc<Conn>,
     (deferred, permit): (DeferredRequest, Option<MemoryPermit>),
     began: Nanos,
     out: &mut Outbox,
@@ -274,9 +268,9 @@ async fn execute_deferred<R: Rt>(
 }
 
 /// Executes a command on documents and adds its reply, if it has one, to the empty outbox.
-async fn execute_command<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+async fn execute_command(
+    frontend: &Frontend,
+    conn: &Conn,
     frame: Box<Command>,
     began: Nanos,
     out: &mut Outbox,
@@ -302,7 +296,7 @@ async fn execute_command<R: Rt>(
 }
 
 /// Dequeues the next response if it is ready.
-fn next_ready<R: Rt>(conn: &Conn<R>) -> Option<PendingResponse<R>> {
+fn next_ready(conn: &Conn) -> Option<PendingResponse> {
     let ready = match conn.responses.borrow().front()? {
         PendingResponse::Ready { .. } => true,
         PendingResponse::Produced { outcomes, .. } => outcomes.is_ready(),
@@ -313,7 +307,7 @@ fn next_ready<R: Rt>(conn: &Conn<R>) -> Option<PendingResponse<R>> {
     if ready { conn.pop() } else { None }
 }
 
-fn put_ready<R: Rt>(frontend: &Frontend<R>, response: PendingResponse<R>, out: &mut Outbox) {
+fn put_ready(frontend: &Frontend, response: PendingResponse, out: &mut Outbox) {
     match response {
         PendingResponse::Ready { kind, began, frame } => {
             out.small.extend_from_slice(&frame);
@@ -356,8 +350,8 @@ fn put_ready<R: Rt>(frontend: &Frontend<R>, response: PendingResponse<R>, out: &
     }
 }
 
-fn put_reply<R: Rt>(
-    frontend: &Frontend<R>,
+fn put_reply(
+    frontend: &Frontend,
     (kind, correlation, began): (Kind, u64, Nanos),
     reply: Reply,
     out: &mut Outbox,
@@ -399,9 +393,9 @@ impl Outbox {
     }
 }
 
-async fn send<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+async fn send(
+    frontend: &Frontend,
+    conn: &Conn,
     socket: &mut impl ConnWrite,
     out: &mut Outbox,
 ) -> Result<(), IoError> {

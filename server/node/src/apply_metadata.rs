@@ -24,7 +24,7 @@ pub(crate) enum ApplyError {
     Log(#[from] LogError),
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Applies durable `__meta` records to this core's catalog and logs. `topics` lists the
     /// affected topics.
     pub(crate) async fn apply_metadata(
@@ -105,7 +105,7 @@ impl<R: Rt> Core<R> {
     /// Creates, alters and drops groups in this core's log directories and waits until the changes
     /// are synced.
     async fn apply_effects(self: &Rc<Self>, effects: Vec<Effect>) -> Result<(), ApplyError> {
-        let mut waits: BTreeMap<u16, (Log<R>, Lsn)> = BTreeMap::new();
+        let mut waits: BTreeMap<u16, (Log, Lsn)> = BTreeMap::new();
         for effect in effects {
             let log_dir = match &effect {
                 Effect::Create(log_dir, ..)
@@ -136,7 +136,7 @@ impl<R: Rt> Core<R> {
 
     pub(crate) async fn apply_effect(
         &self,
-        log: &Log<R>,
+        log: &Log,
         effect: Effect,
     ) -> Result<Option<Lsn>, ApplyError> {
         loop {
@@ -170,7 +170,7 @@ impl<R: Rt> Core<R> {
     /// Makes the local state of a group match the catalog: unreplicated, a replica, or absent.
     async fn ensure_group(
         &self,
-        log: &Log<R>,
+        log: &Log,
         log_dir: LogDirId,
         group: GroupId,
         settings: &TopicSettings,
@@ -251,7 +251,7 @@ impl<R: Rt> Core<R> {
     /// Closes and drops a local group.
     fn drop_local_group(
         &self,
-        log: &Log<R>,
+        log: &Log,
         log_dir: LogDirId,
         group: GroupId,
     ) -> Result<Lsn, LogError> {

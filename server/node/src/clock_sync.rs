@@ -77,7 +77,7 @@ fn single_node_time(
     wall_ms
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Spawns the task on core 0 that periodically compares node clocks and publishes the result to
     /// all cores. `trusted_ms` is the result of [`trusted_at_start`].
     pub fn compare_clocks(self: &Rc<Self>, trusted_ms: i64) {

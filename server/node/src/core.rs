@@ -59,15 +59,15 @@ use millpond_metadata::{
     quota::Quotas,
 };
 use millpond_raft::Driver;
-use millpond_runtime::{CoreId, GroupId, NodeId, Rt, mailbox::Sender};
+use millpond_runtime::{CoreId, GroupId, NodeId, Rt, Runtime, mailbox::Sender};
 use millpond_store::Store;
 use millpond_telemetry::{activity::Activity, metrics::CoreSnapshot};
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
 
 /// State owned by one core. Cells are borrowed only briefly, never across an await.
-pub struct Core<R: Rt> {
+pub struct Core {
     /// The runtime.
-    pub rt: R,
+    pub rt: Runtime,
     /// Startup configuration.
     pub config: Arc<NodeConfig>,
     /// State shared with the other threads.
@@ -84,13 +84,13 @@ pub struct Core<R: Rt> {
     pub counters: RefCell<CoreSnapshot>,
     /// The commands on documents that the clients of this core run.
     pub activity: Activity,
-    pub(crate) mesh: Mesh<R>,
+    pub(crate) mesh: Mesh,
 
     /// Logs and Raft drivers.
-    pub log_dirs: LogDirs<R>,
-    pub(crate) partitions: PartitionTable<R>,
+    pub log_dirs: LogDirs,
+    pub(crate) partitions: PartitionTable,
     /// The partitions of collections, and their stores.
-    pub shards: Shards<R>,
+    pub shards: Shards,
     pub(crate) validator: Validator,
     pub(crate) forwarded: ForwardedQueue,
     pub(crate) transfer_queues: TransferQueues,
@@ -103,26 +103,26 @@ pub struct Core<R: Rt> {
     pub(crate) renames: renames::Renames,
     pub(crate) meta_log: MetaLog,
     /// The other nodes.
-    pub peers: Peers<R>,
+    pub peers: Peers,
     pub(crate) contacts: Contacts,
     /// The last known leader of each group.
     pub leaders: LeaderCache,
     /// Cluster time.
-    pub clock: Clock<R>,
+    pub clock: Clock,
     pub(crate) reconcile_queue: ReconcileQueue,
     pub(crate) follower_starts: FollowerStarts,
     pub(crate) router: Router,
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Creates a core that owns `logs`, with an empty catalog.
     pub(crate) fn new(
-        rt: R,
+        rt: Runtime,
         config: Arc<NodeConfig>,
         shared: Arc<Shared>,
         identity: Identity,
-        logs: BTreeMap<LogDirId, (Log<R>, Store)>,
-        mesh: Vec<Sender<Call<R>>>,
+        logs: BTreeMap<LogDirId, (Log, Store)>,
+        mesh: Vec<Sender<Call>>,
     ) -> Rc<Self> {
         let (logs, stores): (_, Vec<Store>) =
             logs.into_iter().map(|(id, (log, store))| ((id, log), store)).unzip();
@@ -211,7 +211,7 @@ impl<R: Rt> Core<R> {
     }
 
     /// All cores.
-    pub fn core_ids(&self) -> impl Iterator<Item = CoreId> + use<R> {
+    pub fn core_ids(&self) -> impl Iterator<Item = CoreId> + use<> {
         (0..self.mesh.cores()).map(|n| CoreId(n as u16))
     }
 
@@ -223,19 +223,19 @@ impl<R: Rt> Core<R> {
 
     /// Returns the evaluator, through which all use of the query language goes.
     #[must_use]
-    pub fn evaluator(&self) -> Evaluator<'_, R> {
+    pub fn evaluator(&self) -> Evaluator<'_> {
         Evaluator { rt: &self.rt, turn: &self.shared.evaluation_turn }
     }
 
     /// The topic of this name.
     #[must_use]
-    pub fn route(&self, topic: &str) -> Option<Rc<Route<R>>> {
+    pub fn route(&self, topic: &str) -> Option<Rc<Route>> {
         self.partitions.route(topic)
     }
 
     /// Returns the partition if this core owns it.
     #[must_use]
-    pub fn partition(&self, group: GroupId) -> Option<Rc<Partition<R>>> {
+    pub fn partition(&self, group: GroupId) -> Option<Rc<Partition>> {
         self.partitions.get(group)
     }
 
@@ -281,7 +281,7 @@ impl<R: Rt> Core<R> {
     }
 
     /// Returns the Raft driver and the replica assignment of a replicated group on this core.
-    pub(crate) fn replica_assignment(&self, group: GroupId) -> Option<(Driver<R>, Replicas)> {
+    pub(crate) fn replica_assignment(&self, group: GroupId) -> Option<(Driver, Replicas)> {
         let catalog = self.catalog.borrow();
         let (topic, number) = catalog.partition_of(group)?;
         let partition = &topic.partitions[number as usize];

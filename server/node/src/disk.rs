@@ -4,7 +4,7 @@ use crate::{Core, config::log_dir_name};
 use millpond_runtime::Rt;
 use millpond_wire::messages::DiskSpace;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Space on the fullest file system that the log directories of this core are on. Measured now,
     /// so that a disk is reported as full before anything is written to it.
     pub async fn disk_space(&self) -> DiskSpace {

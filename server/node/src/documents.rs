@@ -124,16 +124,16 @@ impl Caller {
 ///
 /// Operations wait through elections. Their futures may be dropped; a change may then still happen.
 #[derive(Clone)]
-pub struct Documents<'a, R: Rt> {
-    core: &'a Rc<Core<R>>,
+pub struct Documents<'a> {
+    core: &'a Rc<Core>,
     caller: &'a Caller,
 }
 
-impl<R: Rt> Copy for Documents<'_, R> {}
+impl Copy for Documents<'_> {}
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Returns the operations on documents for a caller.
-    pub fn documents<'a>(self: &'a Rc<Self>, caller: &'a Caller) -> Documents<'a, R> {
+    pub fn documents<'a>(self: &'a Rc<Self>, caller: &'a Caller) -> Documents<'a> {
         Documents { core: self, caller }
     }
 
@@ -144,7 +144,7 @@ impl<R: Rt> Core<R> {
     }
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     fn this_node(self) -> NodeId {
         NodeId(self.core.identity.node_id)
     }

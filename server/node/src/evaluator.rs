@@ -6,7 +6,7 @@
 //! too, so a pause of the same length follows each job.
 
 use millpond_query::{Code, Context, Effort, Error, Pipeline, Result};
-use millpond_runtime::{Rt, SchedulingClass};
+use millpond_runtime::{Rt, Runtime, SchedulingClass};
 use millpond_shard::{
     CommitTime, Modify, Write,
     evaluate::{self, Matcher, Plan},
@@ -101,12 +101,12 @@ impl<P> DerefMut for Movable<P> {
 }
 
 /// Runs evaluations on the core or on the pool. A brief one neither waits nor allocates here.
-pub struct Evaluator<'a, R> {
-    pub(crate) rt: &'a R,
+pub struct Evaluator<'a> {
+    pub(crate) rt: &'a Runtime,
     pub(crate) turn: &'a Turn,
 }
 
-impl<R: Rt> Evaluator<'_, R> {
+impl Evaluator<'_> {
     /// Runs a job that makes its own context, with the effort that it is passed.
     pub async fn parse<T: Send + 'static>(
         &self,

@@ -40,7 +40,7 @@ fn no_offsets() -> Failure {
         .retry_after(200)
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Returns a group's partition of `__consumer_offsets` and the core that owns it.
     fn locate_coordinator(self: &Rc<Self>, group: &str) -> Result<(u32, CoreId), Failure> {
         let route = self.route(OFFSETS).ok_or_else(no_offsets)?;
@@ -287,7 +287,7 @@ impl<R: Rt> Core<R> {
     }
 
     /// Returns a partition of `__consumer_offsets` that this core owns.
-    fn offsets(&self, partition: u32) -> Result<Rc<Partition<R>>, Failure> {
+    fn offsets(&self, partition: u32) -> Result<Rc<Partition>, Failure> {
         let route = self.route(OFFSETS).ok_or_else(no_offsets)?;
         route.partitions.get(partition as usize).and_then(|p| p.here.clone()).ok_or_else(no_offsets)
     }

@@ -4,7 +4,7 @@ use crate::{
     Core, disk::fuller, node_info::to_wire, partition::LAG_ENTRIES_MAX, reconcile::intended_voters,
 };
 use millpond_metadata::catalog::{META, META_GROUP, Partition};
-use millpond_runtime::{GroupId, NodeId, Rt, rt::timeout};
+use millpond_runtime::{GroupId, NodeId, rt::timeout};
 use millpond_wire::messages::{
     Damage, DescribeClusterReply, Failure, Kind, Leads, NodeHealth, NodeInfo, NodeReport,
     NodeReportReply, TopicPartitions,
@@ -31,7 +31,7 @@ pub(crate) struct ReplicaHealth {
     pub(crate) lag_entries: u64,
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Reports the partitions that this node leads and the health of their replicas.
     pub async fn report_node(self: &Rc<Self>) -> Result<NodeReportReply, Failure> {
         let mut all = NodeReportReply::default();

@@ -10,7 +10,7 @@ use millpond_batch::{
 };
 use millpond_log::{DiskUse, Log, ReadLimits};
 use millpond_metadata::keyed::{BadRecord, Record};
-use millpond_runtime::{GroupId, Offset, Rt, rt::timeout};
+use millpond_runtime::{GroupId, Offset, Rt, Runtime, rt::timeout};
 use millpond_wire::messages::Failure;
 use std::time::Duration;
 
@@ -26,9 +26,9 @@ const CAPACITY_POLL: Duration = Duration::from_millis(500);
 
 /// Passes every committed keyed record of a group to `apply`. Returns the high watermark that was
 /// reached.
-pub(crate) async fn replay<R: Rt>(
-    rt: &R,
-    log: &Log<R>,
+pub(crate) async fn replay(
+    rt: &Runtime,
+    log: &Log,
     group: GroupId,
     apply: impl FnMut(&[u8], Option<&[u8]>) -> Result<(), BadRecord>,
 ) -> Result<Offset, StartFailed> {
@@ -38,9 +38,9 @@ pub(crate) async fn replay<R: Rt>(
 }
 
 /// Passes the keyed records in an offset range to `apply`.
-pub(crate) async fn replay_range<R: Rt>(
-    rt: &R,
-    log: &Log<R>,
+pub(crate) async fn replay_range(
+    rt: &Runtime,
+    log: &Log,
     group: GroupId,
     (mut next, end): (Offset, Offset),
     mut apply: impl FnMut(&[u8], Option<&[u8]>) -> Result<(), BadRecord>,
@@ -80,7 +80,7 @@ pub(crate) async fn replay_range<R: Rt>(
 
 /// Waits up to `wait` for capacity in a log, and only briefly if the disk is full. If there is
 /// still none, the following append fails with the reason.
-pub(crate) async fn await_capacity<R: Rt>(rt: &R, log: &millpond_log::Log<R>, wait: Duration) {
+pub(crate) async fn await_capacity(rt: &Runtime, log: &millpond_log::Log, wait: Duration) {
     let until = rt.mono() + wait.as_nanos() as u64;
     while !log.has_capacity() && rt.mono() < until {
         let is_full = log.stats().disk_full;
@@ -98,9 +98,9 @@ pub(crate) async fn await_capacity<R: Rt>(rt: &R, log: &millpond_log::Log<R>, wa
 
 /// Appends `records` to an internal partition as one batch and returns the pending append. Fails if
 /// the log has no capacity.
-pub(crate) fn append_records<R: Rt>(
-    rt: &R,
-    partition: &Partition<R>,
+pub(crate) fn append_records(
+    rt: &Runtime,
+    partition: &Partition,
     records: &[Record],
     disk: DiskUse,
 ) -> Result<Pending, Failure> {

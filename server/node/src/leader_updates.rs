@@ -22,7 +22,7 @@ const LEADER_POLL: Duration = Duration::from_millis(10);
 /// A batch of leader changes.
 type LeaderUpdates = Vec<(GroupId, Leader)>;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Refreshes possibly stale leaders of `groups` from the nodes with replicas, waiting briefly
     /// for those that are unknown.
     pub async fn refresh_leaders(self: &Rc<Self>, groups: BTreeMap<GroupId, Vec<u64>>) {

@@ -5,7 +5,7 @@ use millpond_log::LogError;
 use millpond_runtime::{CoreId, GroupId, Rt};
 use std::{collections::BTreeMap, rc::Rc};
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// The owner of a partition, and its group.
     pub fn locate(&self, topic: &str, partition: u32) -> Result<(CoreId, GroupId), NodeError> {
         let route =
@@ -25,7 +25,7 @@ impl<R: Rt> Core<R> {
     pub(crate) async fn at_owners<Q, T, F>(
         self: &Rc<Self>,
         requested: impl IntoIterator<Item = (usize, CoreId, GroupId, Q)>,
-        call: impl Fn(Rc<Partition<R>>, Q) -> F + Clone + Send + 'static,
+        call: impl Fn(Rc<Partition>, Q) -> F + Clone + Send + 'static,
     ) -> Vec<(usize, Result<T, NodeError>)>
     where
         Q: Send + 'static,
@@ -66,7 +66,7 @@ impl<R: Rt> Core<R> {
     pub(crate) async fn at_partitions<'a, Q, T, F>(
         self: &Rc<Self>,
         queries: impl IntoIterator<Item = (&'a str, u32, Q)>,
-        call: impl Fn(Rc<Partition<R>>, Q) -> F + Clone + Send + 'static,
+        call: impl Fn(Rc<Partition>, Q) -> F + Clone + Send + 'static,
     ) -> Vec<Result<T, NodeError>>
     where
         Q: Send + 'static,

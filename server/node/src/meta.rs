@@ -18,7 +18,7 @@ use millpond_metadata::catalog::{
     AccountChange, CatalogError, CollectionChange, LogDirId, META_GROUP, Node, NodeState, Plan,
     Replica, Topic, regions::Vote,
 };
-use millpond_runtime::{CoreId, GroupId, Rt, Term, rt::timeout};
+use millpond_runtime::{CoreId, GroupId, Term, rt::timeout};
 use millpond_wire::messages::{
     AlterAcls, AlterQuota, AlterTopic, AlterUser, Code, CreateTopic, DeleteTopic, Failure,
     RebalanceReply,
@@ -84,7 +84,7 @@ pub struct Changed {
     pub moves: Option<RebalanceReply>,
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Makes a change, from any core. Refused where another node leads the meta group.
     pub async fn change(self: &Rc<Self>, change: Change) -> Result<Changed, Failure> {
         self.at(CoreId(0), move |core| async move { core.change_here(change).await }).await?
@@ -136,7 +136,7 @@ impl<R: Rt> Core<R> {
         Ok(term)
     }
 
-    fn meta(&self) -> Result<Rc<Partition<R>>, Failure> {
+    fn meta(&self) -> Result<Rc<Partition>, Failure> {
         self.partition(META_GROUP).ok_or_else(|| internal("the catalog does not live on core 0"))
     }
 

@@ -24,7 +24,7 @@ pub struct OffsetQuery<'a> {
     pub leader_epoch: Option<i32>,
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Looks up offsets, forwarding the queries for partitions that other nodes lead. Results are
     /// in query order.
     pub async fn find_offsets(
@@ -67,7 +67,7 @@ impl<R: Rt> Core<R> {
         self.wait_acknowledged(queries).await;
         let queries =
             queries.iter().map(|q| (q.topic, q.partition, (q.target, q.committed, q.leader_epoch)));
-        let lookup = |partition: Rc<Partition<R>>, (target, committed, epoch)| async move {
+        let lookup = |partition: Rc<Partition>, (target, committed, epoch)| async move {
             partition.offset_for(target, committed, epoch).await
         };
         self.at_partitions(queries, lookup).await
@@ -79,14 +79,14 @@ impl<R: Rt> Core<R> {
         let until = self.rt.mono() + VISIBLE_WAIT.as_nanos() as u64;
         let partitions = || queries.iter().map(|query| (query.topic, query.partition));
         let lookup =
-            |partition: Rc<Partition<R>>, ()| async move { Ok(partition.acknowledged_ahead()) };
+            |partition: Rc<Partition>, ()| async move { Ok(partition.acknowledged_ahead()) };
         let ahead = self
             .at_partitions(partitions().map(|(topic, partition)| (topic, partition, ())), lookup)
             .await;
         let ahead = partitions()
             .zip(ahead)
             .filter_map(|((topic, partition), end)| Some((topic, partition, end.ok()??)));
-        let wait = move |partition: Rc<Partition<R>>, end| async move {
+        let wait = move |partition: Rc<Partition>, end| async move {
             partition.wait_visible(end, until).await;
             Ok(())
         };
@@ -102,7 +102,7 @@ impl<R: Rt> Core<R> {
         let requested = requested
             .iter()
             .map(|(topic, partition, epoch, known)| (*topic, *partition, (*epoch, *known)));
-        self.at_partitions(requested, |partition: Rc<Partition<R>>, (epoch, known)| async move {
+        self.at_partitions(requested, |partition: Rc<Partition>, (epoch, known)| async move {
             partition.epoch_end(epoch, known).await
         })
         .await

@@ -5,7 +5,6 @@ use crate::{
     transactions::{LIFETIME_MS, Phase, Transaction},
 };
 use millpond_coordinator::transactions::{DescribedTransaction, State};
-use millpond_runtime::Rt;
 use millpond_wire::messages::{Failure, OpenTransaction};
 use std::{cmp::Reverse, collections::BTreeSet, rc::Rc};
 
@@ -13,7 +12,7 @@ use std::{cmp::Reverse, collections::BTreeSet, rc::Rc};
 const LISTED_MAX: usize = 200;
 const TOPICS_MAX: usize = 8;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Returns the oldest open transactions that this node coordinates, the oldest first.
     pub async fn open_transactions(self: &Rc<Self>) -> Result<Vec<OpenTransaction>, Failure> {
         let of_kafka = self.transactions_here().await?;

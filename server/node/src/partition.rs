@@ -17,7 +17,7 @@ use millpond_log::{
 };
 use millpond_metadata::catalog::{Replica, TopicSettings};
 use millpond_raft::Driver;
-use millpond_runtime::{GroupId, Nanos, NodeId, Offset, Rt, Term, rt::timeout};
+use millpond_runtime::{GroupId, Nanos, NodeId, Offset, Rt, Runtime, Term, rt::timeout};
 use regional::Regional;
 use std::{
     cell::{Cell, RefCell},
@@ -41,15 +41,15 @@ pub(crate) const LAG_ENTRIES_MAX: u64 = 1_000;
 const WAITERS_PRUNE_MIN: usize = 16;
 
 /// A local partition, either unreplicated or one replica of a Raft group.
-pub struct Partition<R: Rt> {
+pub struct Partition {
     /// Its log.
     pub group: GroupId,
     /// The log that stores the partition.
-    pub log: Log<R>,
+    pub log: Log,
     /// Its part in the replication between regions.
     pub(crate) regional: Regional,
     /// Raft driver, used if the partition is replicated.
-    driver: Driver<R>,
+    driver: Driver,
     replica: Cell<bool>,
     message_bytes_max: Cell<usize>,
     append_time: Cell<bool>,
@@ -64,10 +64,10 @@ fn end_for(state: &GroupState, committed: bool) -> Offset {
     if committed { state.stable_offset } else { state.high_watermark }
 }
 
-impl<R: Rt> Partition<R> {
+impl Partition {
     /// A partition with these settings.
     #[must_use]
-    pub fn new(group: GroupId, log: Log<R>, driver: Driver<R>, settings: &TopicSettings) -> Self {
+    pub fn new(group: GroupId, log: Log, driver: Driver, settings: &TopicSettings) -> Self {
         let partition = Self {
             group,
             log,
@@ -84,7 +84,7 @@ impl<R: Rt> Partition<R> {
         partition
     }
 
-    pub(crate) fn rt(&self) -> &R {
+    pub(crate) fn rt(&self) -> &Runtime {
         self.driver.rt()
     }
 

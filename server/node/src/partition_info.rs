@@ -3,7 +3,7 @@
 use crate::{core::Core, error::NodeError, partition::Partition};
 use millpond_log::ProducerView;
 use millpond_metadata::catalog::Replica;
-use millpond_runtime::{GroupId, NodeId, Offset, Rt};
+use millpond_runtime::{GroupId, NodeId, Offset};
 use millpond_wire::messages::TopicInfo;
 use std::{collections::BTreeMap, rc::Rc};
 
@@ -18,13 +18,13 @@ pub struct Bounds {
     pub bytes: u64,
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Returns the bounds of partitions on any core of this node.
     pub async fn bounds_of(
         self: &Rc<Self>,
         partitions: &[(&str, u32)],
     ) -> Vec<Result<Bounds, NodeError>> {
-        let lookup = |partition: Rc<Partition<R>>, ()| async move {
+        let lookup = |partition: Rc<Partition>, ()| async move {
             let state = partition.state()?;
             Ok(Bounds {
                 start: state.start_offset.0,
@@ -92,7 +92,7 @@ impl<R: Rt> Core<R> {
                 requested.push((number, core, group, (there, *from)));
             }
         }
-        let lookup = |partition: Rc<Partition<R>>, (there, from): (Vec<_>, _)| async move {
+        let lookup = |partition: Rc<Partition>, (there, from): (Vec<_>, _)| async move {
             Ok(partition.preferred_read_replica(&there, from))
         };
         let mut found = vec![None; partitions.len()];
@@ -109,9 +109,8 @@ impl<R: Rt> Core<R> {
         partitions: &[(&str, u32)],
         producer_id: u64,
     ) -> Vec<Result<Option<ProducerView>, NodeError>> {
-        let lookup = move |partition: Rc<Partition<R>>, ()| {
-            std::future::ready(partition.producer(producer_id))
-        };
+        let lookup =
+            move |partition: Rc<Partition>, ()| std::future::ready(partition.producer(producer_id));
         self.at_partitions(
             partitions.iter().map(|(topic, partition)| (*topic, *partition, ())),
             lookup,
@@ -124,7 +123,7 @@ impl<R: Rt> Core<R> {
         self: &Rc<Self>,
         partitions: &[(&str, u32)],
     ) -> Vec<Result<Vec<(i64, ProducerView)>, NodeError>> {
-        let lookup = |partition: Rc<Partition<R>>, ()| {
+        let lookup = |partition: Rc<Partition>, ()| {
             std::future::ready(partition.serves().map(|_| partition.log.producers(partition.group)))
         };
         self.at_partitions(

@@ -37,16 +37,16 @@ use tokio::sync::oneshot;
 const FORWARD_OVERHEAD_BYTES: usize = 512;
 
 /// Progress of one produced batch.
-pub enum Outcome<R: Rt> {
+pub enum Outcome {
     /// The result is final.
     Done(Result<Produced, NodeError>),
     /// Appended on this core and waiting to become durable.
-    Local(Log<R>, Pending),
+    Local(Log, Pending),
     /// Forwarded to the owning core, which responds when the result can be returned.
     Forwarded(oneshot::Receiver<Appended>),
 }
 
-impl<R: Rt> Outcome<R> {
+impl Outcome {
     /// Whether the result is available without waiting.
     #[must_use]
     pub fn is_ready(&self) -> bool {
@@ -80,7 +80,7 @@ impl<R: Rt> Outcome<R> {
     }
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Like [`Core::produce_from`], for a producer that has one batch in flight at a time.
     pub async fn produce(
         self: &Rc<Self>,
@@ -89,7 +89,7 @@ impl<R: Rt> Core<R> {
         batch: BytesMut,
         synced: bool,
         ended: Option<i32>,
-    ) -> Outcome<R> {
+    ) -> Outcome {
         self.produce_from(None, topic, partition, batch, synced, ended).await
     }
 
@@ -106,7 +106,7 @@ impl<R: Rt> Core<R> {
         mut batch: BytesMut,
         synced: bool,
         ended: Option<i32>,
-    ) -> Outcome<R> {
+    ) -> Outcome {
         let mut route = self.route(topic);
         let may_skip = connection.zip(route.as_ref()).and_then(|(attempts, route)| {
             let header = Header::parse(&batch).ok().filter(Header::is_idempotent)?;
@@ -197,7 +197,7 @@ impl<R: Rt> Core<R> {
 
     fn append(
         &self,
-        partition: &Partition<R>,
+        partition: &Partition,
         mut batch: BytesMut,
         Checked { mut header, ended, may_skip }: Checked,
         synced: bool,
@@ -224,7 +224,7 @@ impl<R: Rt> Core<R> {
     /// Rejects a batch after confirming that this node still leads in `term`.
     fn confirm_and_reject(
         self: &Rc<Self>,
-        partition: Rc<Partition<R>>,
+        partition: Rc<Partition>,
         error: NodeError,
         term: Term,
         reply: oneshot::Sender<Appended>,
@@ -244,7 +244,7 @@ impl<R: Rt> Core<R> {
         batch: BytesMut,
         checked: Checked,
         synced: bool,
-    ) -> Outcome<R> {
+    ) -> Outcome {
         let (forwarded, reply_rx) = self.prepare_forward(group, batch, checked, synced).await;
         match self.mesh.send(core, Call::Append(forwarded)).await {
             Ok(()) => Outcome::Forwarded(reply_rx),
@@ -300,11 +300,7 @@ impl<R: Rt> Core<R> {
     }
 
     /// Appends a forwarded or queued batch and sends the result to its caller.
-    fn append_now(
-        self: &Rc<Self>,
-        partition: Option<Rc<Partition<R>>>,
-        forwarded: ForwardedAppend,
-    ) {
+    fn append_now(self: &Rc<Self>, partition: Option<Rc<Partition>>, forwarded: ForwardedAppend) {
         let Some(partition) = partition else {
             let _ = forwarded
                 .reply

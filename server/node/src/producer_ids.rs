@@ -1,7 +1,7 @@
 //! Allocates producer ids on core 0, from ranges that are reserved in the catalog.
 
 use crate::core::Core;
-use millpond_runtime::{CoreId, Rt};
+use millpond_runtime::CoreId;
 use millpond_wire::messages::{Failure, InitProducerReply};
 use std::rc::Rc;
 
@@ -12,7 +12,7 @@ const PRODUCER_IDS: u64 = 1_000;
 /// sequence numbers or fence it.
 const PRODUCER_ID_SECRET_BITS: u32 = 24;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// A fresh producer id, from any core.
     pub async fn init_producer(self: &Rc<Self>) -> Result<InitProducerReply, Failure> {
         self.at(CoreId(0), |core| async move { core.init_producer_here().await }).await?

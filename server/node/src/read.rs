@@ -44,10 +44,10 @@ use tokio::sync::{Notify, oneshot};
 pub const PARTITION_BYTES: usize = 720;
 
 /// One partition of a fetch.
-struct PartitionFetch<R: Rt> {
+struct PartitionFetch {
     core: CoreId,
     group: GroupId,
-    here: Option<Rc<Partition<R>>>,
+    here: Option<Rc<Partition>>,
     collection: Option<CollectionRoute>,
     any_replica: bool,
     committed: bool,
@@ -134,7 +134,7 @@ type Awaited = (GroupId, Offset, bool, bool, Option<i32>);
 
 type Outcome = (Vec<(usize, Result<Read, NodeError>)>, Budget);
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Executes a fetch of at most `bytes_max` bytes; a single batch may exceed the limit.
     pub async fn fetch(
         self: &Rc<Self>,
@@ -144,7 +144,7 @@ impl<R: Rt> Core<R> {
     ) -> Fetched {
         let began = self.rt.mono();
         let deadline = began + u64::from(request.wait_ms_max.min(FETCH_WAIT_MS_MAX)) * 1_000_000;
-        let mut parts: Vec<PartitionFetch<R>> =
+        let mut parts: Vec<PartitionFetch> =
             request.partitions.iter().map(|p| self.partition_fetch(p, request)).collect();
         let bytes_max =
             request.bytes_max.map_or(FETCH_BYTES_DEFAULT, |max| max.get() as usize).min(bytes_max);
@@ -210,7 +210,7 @@ impl<R: Rt> Core<R> {
     /// task must not hold memory while waiting for more.
     async fn grow_permit(
         self: &Rc<Self>,
-        parts: &mut [PartitionFetch<R>],
+        parts: &mut [PartitionFetch],
         budget: &mut Budget,
         whole: Budget,
         class: SchedulingClass,
@@ -243,7 +243,7 @@ impl<R: Rt> Core<R> {
         &self,
         requested: &ReadPosition,
         &ReadRequest { any_replica, committed, .. }: &ReadRequest,
-    ) -> PartitionFetch<R> {
+    ) -> PartitionFetch {
         let mut reading = PartitionFetch {
             core: self.id(),
             group: GroupId(0),
@@ -289,12 +289,12 @@ impl<R: Rt> Core<R> {
     /// Reads what can be read now, within the budget.
     async fn read_round(
         self: &Rc<Self>,
-        parts: &mut [PartitionFetch<R>],
+        parts: &mut [PartitionFetch],
         budget: &mut Budget,
         class: SchedulingClass,
     ) {
         let mut by_core: BTreeMap<CoreId, Vec<Slice>> = BTreeMap::new();
-        let wants = |p: &PartitionFetch<R>| {
+        let wants = |p: &PartitionFetch| {
             p.error.is_none() && p.diverging.is_none() && p.bytes < p.bytes_max
         };
         for (number, part) in parts.iter().enumerate().filter(|(_, part)| wants(part)) {
@@ -416,7 +416,7 @@ impl<R: Rt> Core<R> {
     /// Builds the response.
     fn fetched(
         &self,
-        mut parts: Vec<PartitionFetch<R>>,
+        mut parts: Vec<PartitionFetch>,
         records: u64,
         mut memory: Option<MemoryPermit>,
     ) -> Fetched {
@@ -453,7 +453,7 @@ impl<R: Rt> Core<R> {
     }
 
     /// Registers one waiter with all of the fetch's partitions on this core.
-    fn wait_on(&self, parts: &[PartitionFetch<R>]) -> Rc<Notify> {
+    fn wait_on(&self, parts: &[PartitionFetch]) -> Rc<Notify> {
         let waiter = Rc::new(Notify::new());
         parts.iter().filter_map(|p| p.here.as_ref()).for_each(|p| p.wait_on(&waiter));
         waiter
@@ -462,7 +462,7 @@ impl<R: Rt> Core<R> {
     /// Waits until a partition has grown or gone, for at most `wait`.
     async fn wait_growth(
         self: &Rc<Self>,
-        parts: &[PartitionFetch<R>],
+        parts: &[PartitionFetch],
         waiter: &Notify,
         wait: Duration,
     ) {
@@ -517,11 +517,11 @@ impl<R: Rt> Core<R> {
     }
 }
 
-impl<R: Rt> PartitionFetch<R> {
+impl PartitionFetch {
     /// Whether to attempt a read: it would return data or an error, or the partition is on another
     /// core.
     fn should_read(&self) -> bool {
-        let here = |p: &Rc<Partition<R>>| {
+        let here = |p: &Rc<Partition>| {
             self.last_epoch.is_some()
                 || p.is_read_ready(self.next, self.any_replica, self.committed, self.leader_epoch)
         };

@@ -17,7 +17,7 @@ use millpond_raft::Driver;
 use millpond_runtime::{GroupId, NodeId, Rt};
 use std::rc::Rc;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Reports this core's broken replicas and rebuilds those whose replacement is ready.
     pub(crate) async fn rebuild_broken_replicas(self: &Rc<Self>) {
         let mut broken: Vec<(GroupId, Replica)> = Vec::new();
@@ -89,7 +89,7 @@ impl<R: Rt> Core<R> {
 }
 
 /// Whether the local replica of a group can be rebuilt, and all others are in place and reachable.
-fn is_dispensable<R: Rt>(core: &Core<R>, driver: &Driver<R>, group: GroupId) -> bool {
+fn is_dispensable(core: &Core, driver: &Driver, group: GroupId) -> bool {
     let Some((_, replicas)) = core.replica_assignment(group) else { return false };
     let Some(own) = replicas.on(core.identity.node_id) else { return false };
     replicas.is_converged()

@@ -50,7 +50,7 @@ enum Step {
     Done,
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Spawns the task that reconciles the groups led by this core until the node stops.
     pub fn spawn_reconciler(self: &Rc<Self>) {
         let core = Rc::clone(self);
@@ -199,7 +199,7 @@ impl<R: Rt> Core<R> {
     }
 
     /// Whether a replica is an eligible target for a leadership transfer.
-    fn may_lead(&self, driver: &Driver<R>, group: GroupId, replica: &Replica) -> bool {
+    fn may_lead(&self, driver: &Driver, group: GroupId, replica: &Replica) -> bool {
         replica.node != self.identity.node_id
             && driver.is_peer_alive(NodeId(replica.node))
             && self.catalog.node_state(replica.node) == Some(NodeState::In)
@@ -211,7 +211,7 @@ impl<R: Rt> Core<R> {
     /// Starts a leadership transfer to the preferred leader. Returns whether it started.
     fn transfer_to_preferred(
         &self,
-        driver: &Driver<R>,
+        driver: &Driver,
         group: GroupId,
         replicas: &Replicas,
         status: &Status,
@@ -228,7 +228,7 @@ impl<R: Rt> Core<R> {
     /// Returns whether it started.
     fn transfer_leadership(
         &self,
-        driver: &Driver<R>,
+        driver: &Driver,
         group: GroupId,
         replicas: &Replicas,
         status: &Status,
@@ -318,7 +318,7 @@ fn moved_group(group: GroupId, replicas: &[Replica]) -> MovedGroup {
     }
 }
 
-fn transfer<R: Rt>(driver: &Driver<R>, group: GroupId, to: &Replica, status: &Status) -> bool {
+fn transfer(driver: &Driver, group: GroupId, to: &Replica, status: &Status) -> bool {
     let begun = driver.transfer(group, to.id);
     if begun {
         tracing::debug!(
@@ -350,8 +350,8 @@ pub(crate) fn intended_voters(
 }
 
 /// The next step towards the wanted members. Those on `leaving` nodes do not vote.
-fn step<R: Rt>(
-    driver: &Driver<R>,
+fn step(
+    driver: &Driver,
     group: GroupId,
     replicas: &Replicas,
     leaving: &BTreeSet<u64>,

@@ -6,7 +6,7 @@
 use crate::shared::Identity;
 use bytes::{Bytes, BytesMut};
 use millpond_runtime::{
-    Conn as _, NodeId, Rt, SchedulingClass, limits::FRAME_BYTES_MAX, rt::timeout,
+    Conn as _, NodeId, Rt, Runtime, SchedulingClass, Socket, limits::FRAME_BYTES_MAX, rt::timeout,
 };
 use millpond_wire::{
     VERSION,
@@ -46,9 +46,9 @@ pub(crate) struct Remote {
 
 impl Remote {
     /// Spawns the task that connects to `node` and then sends and receives.
-    pub(crate) fn connect<R: Rt>(
+    pub(crate) fn connect(
         self: &Rc<Self>,
-        spawner: &R,
+        spawner: &Runtime,
         identity: Identity,
         node: NodeId,
         at: SocketAddr,
@@ -56,7 +56,7 @@ impl Remote {
         let (rt, remote) = (spawner.clone(), Rc::clone(self));
         spawner.spawn("peer connection", SchedulingClass::Serve, async move {
             let hello = Hello { from_node: identity.node_id, ..hello() };
-            let establish = async |conn: R::Conn| {
+            let establish = async |conn: Socket| {
                 let (mut read, mut write) = conn.split();
                 let mut buf = BytesMut::new();
                 let welcome = handshake(&mut read, &mut write, &mut buf, &hello).await?;
@@ -86,9 +86,9 @@ impl Remote {
     }
 
     /// Sends an encoded request and waits for its response.
-    pub(crate) async fn request<R: Rt>(
+    pub(crate) async fn request(
         &self,
-        rt: &R,
+        rt: &Runtime,
         node: NodeId,
         kind: Kind,
         meta: &[u8],

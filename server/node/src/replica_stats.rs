@@ -13,7 +13,7 @@ use millpond_telemetry::metrics::{
 /// Partitions scanned between yields.
 const SCAN_CHUNK: usize = 64;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Collects the statistics that require a scan of every replica on this core.
     pub async fn replica_stats(&self) -> ClusterSnapshot {
         let millpond_raft::ReplicaCounts { replicas, quiescent, leaderless, broken } =
@@ -73,7 +73,7 @@ impl<R: Rt> Core<R> {
     #[must_use]
     pub(crate) fn peer_stats(&self) -> Vec<PeerSnapshot> {
         let log_dirs = self.catalog.borrow().log_dirs(self.identity.log_dirs);
-        let drivers: Vec<&Driver<R>> = self
+        let drivers: Vec<&Driver> = self
             .log_dirs
             .iter()
             .filter(|(log_dir, ..)| log_dir.0 < log_dirs)

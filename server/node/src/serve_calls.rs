@@ -7,9 +7,9 @@ use std::rc::Rc;
 /// Calls dequeued between yields.
 const RECV_BATCH: usize = 64;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Spawns the task that serves calls from other cores until all senders are dropped.
-    pub fn serve_calls(self: &Rc<Self>, mut calls: Receiver<Call<R>>) {
+    pub fn serve_calls(self: &Rc<Self>, mut calls: Receiver<Call>) {
         let core = Rc::clone(self);
         self.rt.spawn("mesh", SchedulingClass::Serve, async move {
             let mut received = Vec::with_capacity(RECV_BATCH);

@@ -65,7 +65,7 @@ pub(crate) use storage::session_expiry;
 use crate::config::MemoryPlan;
 use directory::Directory;
 use execution::Resources;
-use millpond_runtime::{GroupId, Rt, rt::timeout};
+use millpond_runtime::{GroupId, Rt, Runtime, rt::timeout};
 use millpond_telemetry::metrics::DocumentSnapshot;
 use std::{rc::Rc, time::Duration};
 
@@ -73,14 +73,14 @@ use std::{rc::Rc, time::Duration};
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 
 /// The shards of all log directories of a core.
-pub struct Shards<R: Rt> {
-    rt: R,
-    directories: Vec<Rc<Directory<R>>>,
+pub struct Shards {
+    rt: Runtime,
+    directories: Vec<Rc<Directory>>,
     resources: Resources,
 }
 
-impl<R: Rt> Shards<R> {
-    pub(crate) fn new(rt: R, directories: Vec<Rc<Directory<R>>>, plan: &MemoryPlan) -> Self {
+impl Shards {
+    pub(crate) fn new(rt: Runtime, directories: Vec<Rc<Directory>>, plan: &MemoryPlan) -> Self {
         Self { rt, directories, resources: Resources::new(plan) }
     }
 
@@ -89,7 +89,7 @@ impl<R: Rt> Shards<R> {
     }
 
     /// Returns the log directory that holds a shard; `None` if the group is not a local shard.
-    pub(crate) fn directory(&self, group: GroupId) -> Option<&Rc<Directory<R>>> {
+    pub(crate) fn directory(&self, group: GroupId) -> Option<&Rc<Directory>> {
         self.directories.iter().find(|directory| directory.holds(group))
     }
 
@@ -104,7 +104,7 @@ impl<R: Rt> Shards<R> {
     }
 
     /// Returns the log directories.
-    pub(crate) fn directories(&self) -> &[Rc<Directory<R>>] {
+    pub(crate) fn directories(&self) -> &[Rc<Directory>] {
         &self.directories
     }
 

@@ -29,7 +29,7 @@ use std::{
     time::Duration,
 };
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Executes a request for a shard that this core owns and leads.
     ///
     /// The future may be dropped at any time. A write may then take effect in part.
@@ -67,11 +67,7 @@ impl<R: Rt> Core<R> {
     }
 }
 
-async fn execute<R: Rt>(
-    core: &Core<R>,
-    group: GroupId,
-    request: Request,
-) -> Result<Response, Error> {
+async fn execute(core: &Core, group: GroupId, request: Request) -> Result<Response, Error> {
     // A change must be later than all that its sender has seen, at any shard.
     let is_write = matches!(request.operation, Operation::Write(_));
     core.observe_cluster_time(if is_write {
@@ -136,11 +132,11 @@ async fn execute<R: Rt>(
 }
 
 /// Begins a request at a shard that this core owns and leads.
-pub(crate) async fn begin<R: Rt>(
-    core: &Core<R>,
+pub(crate) async fn begin(
+    core: &Core,
     group: GroupId,
     membership: Option<Membership>,
-) -> Result<Execution<'_, R>, ErrorKind> {
+) -> Result<Execution<'_>, ErrorKind> {
     let found = core.shards.directory(group).zip(core.partition(group));
     let (directory, partition) = found.ok_or(ErrorKind::UnknownShard)?;
     let (evaluator, resources) = (core.evaluator(), core.shards.resources());
@@ -153,8 +149,8 @@ pub(crate) async fn begin<R: Rt>(
 }
 
 /// Commits a transaction with one sync, unless one of its partitions is elsewhere.
-async fn commit_locally<R: Rt>(
-    core: &Core<R>,
+async fn commit_locally(
+    core: &Core,
     id: TransactionId,
     after: CommitTime,
     Manifest { participants, outputs }: &Manifest,
@@ -181,18 +177,14 @@ async fn commit_locally<R: Rt>(
     }
 }
 
-async fn stable_offset<R: Rt>(core: &Core<R>, group: GroupId) -> Result<Response, ErrorKind> {
+async fn stable_offset(core: &Core, group: GroupId) -> Result<Response, ErrorKind> {
     let partition = core.partition(group).ok_or(ErrorKind::UnknownShard)?;
     Box::pin(partition.confirm()).await.map_err(of_partition)?;
     Ok(Response::Offset(partition.state().map_err(of_partition)?.stable_offset))
 }
 
 /// Appends the events of a transaction to a plain topic, unless they are there already.
-async fn publish<R: Rt>(
-    core: &Core<R>,
-    group: GroupId,
-    batch: &[u8],
-) -> Result<Response, ErrorKind> {
+async fn publish(core: &Core, group: GroupId, batch: &[u8]) -> Result<Response, ErrorKind> {
     let plain = core.partition(group).filter(|it| !it.log.is_collection(group));
     let partition = plain.ok_or(ErrorKind::UnknownShard)?;
     if !partition.log.admits() {
@@ -225,7 +217,7 @@ async fn expire<T>(timer: impl Future<Output = ()>) -> Result<T, ErrorKind> {
     Err(ErrorKind::TimedOut)
 }
 
-impl<R: Rt> Host for Core<R> {
+impl Host for Core {
     fn agreed_ms(&self) -> Option<i64> {
         self.clock.cluster_ms().or_else(|| self.peers.is_empty().then(|| self.rt.wall_ms()))
     }

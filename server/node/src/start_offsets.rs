@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, rc::Rc, time::Duration};
 /// Request timeout; the update is retried later.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Sends the log start offsets of those `groups` that this core leads to followers that may not
     /// have them.
     pub(crate) fn propagate_start_offsets(self: &Rc<Self>, groups: &[GroupId]) {
@@ -150,7 +150,7 @@ impl<R: Rt> Core<R> {
 }
 
 /// Advances the log start offset to `start`, capped at the local high watermark.
-async fn trim<R: Rt>(partition: &Partition<R>, start: Offset) -> Result<(), NodeError> {
+async fn trim(partition: &Partition, start: Offset) -> Result<(), NodeError> {
     let state = partition.state()?;
     let start = start.min(state.high_watermark);
     if start > state.start_offset {

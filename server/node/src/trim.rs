@@ -6,7 +6,7 @@ use millpond_runtime::{Offset, Rt};
 use millpond_wire::messages::{Code, DeleteRecords, DeleteRecordsReply, Failure, Kind};
 use std::rc::Rc;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Deletes the records before an offset, forwarding the request if another node leads the
     /// partition. Returns the new log start offset.
     pub async fn trim(self: &Rc<Self>, request: DeleteRecords) -> Result<Offset, NodeError> {

@@ -24,14 +24,14 @@ const RATE_MIN: u64 = 8 << 20;
 const STEP_BYTES: u64 = 256 << 10;
 
 /// Spawns the tasks, which run until the node stops.
-pub fn start<R: Rt>(core: &Rc<Core<R>>) {
+pub fn start(core: &Rc<Core>) {
     let here = Rc::clone(core);
     core.rt.spawn("verify files", SchedulingClass::Background, async move {
         here.shared.unless_stopping(or(run_passes(&here), recheck_damage(&here))).await;
     });
 }
 
-async fn run_passes<R: Rt>(core: &Core<R>) {
+async fn run_passes(core: &Core) {
     let Some(period) = core.config.verify_every else { return std::future::pending().await };
     core.rt.sleep(period.min(FIRST_PASS_AFTER)).await;
     loop {
@@ -55,7 +55,7 @@ async fn run_passes<R: Rt>(core: &Core<R>) {
     }
 }
 
-async fn recheck_damage<R: Rt>(core: &Core<R>) {
+async fn recheck_damage(core: &Core) {
     let pause = core.config.verify_every.unwrap_or(RECHECK_AFTER).min(RECHECK_AFTER);
     let (pacer, mut took) = (Pacer::new(core, RATE_MIN), Duration::ZERO);
     loop {
@@ -72,8 +72,8 @@ async fn recheck_damage<R: Rt>(core: &Core<R>) {
 }
 
 /// Returns the size of the core's logs and tables.
-fn stored_bytes<R: Rt>(core: &Core<R>) -> u64 {
-    let of_log = |log: &Log<R>| -> u64 {
+fn stored_bytes(core: &Core) -> u64 {
+    let of_log = |log: &Log| -> u64 {
         log.groups().into_iter().filter_map(|group| log.state(group)).map(|it| it.bytes).sum()
     };
     core.log_dirs.logs().map(of_log).sum::<u64>() + core.shards.snapshot().store_bytes
@@ -85,19 +85,19 @@ fn rate(bytes: u64, period: Duration) -> u64 {
 }
 
 /// Limits the rate of reads, and counts them.
-struct Pacer<'a, R: Rt> {
-    core: &'a Core<R>,
+struct Pacer<'a> {
+    core: &'a Core,
     bytes_per_s: u64,
     /// Bytes since the last pause.
     unpaid_bytes: Cell<u64>,
 }
 
-impl<'a, R: Rt> Pacer<'a, R> {
-    fn new(core: &'a Core<R>, bytes_per_s: u64) -> Self {
+impl<'a> Pacer<'a> {
+    fn new(core: &'a Core, bytes_per_s: u64) -> Self {
         Self { core, bytes_per_s, unpaid_bytes: Cell::new(0) }
     }
 
-    async fn verify(&self, log: &Log<R>, group: GroupId) {
+    async fn verify(&self, log: &Log, group: GroupId) {
         // The log reports its damage itself.
         let _ = log.verify_paced(group, &async |bytes| self.spend(bytes).await).await;
         self.core.rt.yield_if_needed().await;

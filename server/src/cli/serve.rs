@@ -14,7 +14,7 @@ use millpond_metadata::{
     security::{PrincipalRules, Rule},
 };
 use millpond_node::config::{DocumentConfig, MongoConfig, Security, TopicDefaults};
-use millpond_runtime::{any::RuntimeKind, tls::TlsFiles};
+use millpond_runtime::{RuntimeKind, tls::TlsFiles};
 use serde::Deserialize;
 use std::{
     fs,

@@ -9,7 +9,7 @@ use crate::{
 };
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, DecompressLimits, Header, Producer};
-use millpond_runtime::{Rt, SchedulingClass, sim::SimRt};
+use millpond_runtime::{Rt, Runtime, SchedulingClass};
 use millpond_wire::messages::{
     Code, CommitOffsets, CommitOffsetsReply, CreateTopic, DeleteTopic, Done, Failure, Fetch,
     FetchOffsets, FetchOffsetsReply, FetchPartition, FetchReply, InitProducer, InitProducerReply,
@@ -29,7 +29,7 @@ const RETRIABLE: [Code; 4] = [Code::NotOwner, Code::Unavailable, Code::MaybeDone
 
 /// A simulated client with its current target node.
 pub(crate) struct Client {
-    pub(crate) rt: SimRt,
+    pub(crate) rt: Runtime,
     pub(crate) history: Rc<History>,
     at: Cell<Option<SocketAddr>>,
     /// Most recently used connection and its address.
@@ -37,7 +37,7 @@ pub(crate) struct Client {
 }
 
 /// Spawns all client workloads.
-pub(crate) fn start(rt: &SimRt, history: &Rc<History>, partitions: u32) {
+pub(crate) fn start(rt: &Runtime, history: &Rc<History>, partitions: u32) {
     let client = || Client { at: Cell::new(None), ..Client::of(rt, history, history.servers[0]) };
     for partition in 0..partitions {
         let (plain, again, reader) = (client(), client(), client());
@@ -343,7 +343,7 @@ impl Client {
     }
 
     /// Creates a client that first contacts the node `at`.
-    pub(crate) fn of(rt: &SimRt, history: &Rc<History>, at: SocketAddr) -> Self {
+    pub(crate) fn of(rt: &Runtime, history: &Rc<History>, at: SocketAddr) -> Self {
         Self {
             rt: rt.clone(),
             history: Rc::clone(history),

@@ -9,14 +9,14 @@ use millpond_node::{
     meta::Change,
 };
 use millpond_query::{index::Index, pipeline::Find};
-use millpond_runtime::{NodeId, Rt, sim::SimRt};
+use millpond_runtime::{NodeId, Rt};
 use millpond_shard::{CommitTime, Statement, Write};
 use millpond_wire::messages::CreateTopic;
 use std::{rc::Rc, time::Duration};
 
 const MONTH_MS: i64 = 30 * 86_400_000;
 
-type SimCore = Rc<Core<SimRt>>;
+type SimCore = Rc<Core>;
 
 impl Nodes {
     /// Runs `work` on a node, once that has started.

@@ -12,7 +12,7 @@ use crate::{
     wait::Wait,
 };
 use millpond_batch::Producer;
-use millpond_runtime::{CoreId, NodeId, Rt, sim::SimRt};
+use millpond_runtime::{CoreId, NodeId, Rt, Runtime};
 use millpond_wire::messages::{
     Code, CreateTopic, DeleteTopic, DescribeCluster, DescribeClusterReply, DescribeGroup,
     DescribeGroupReply, Done, Failure, Fetch, FetchPartition, FetchReply, FetchedPartition,
@@ -40,7 +40,7 @@ impl Nodes {
         &self,
         at: SocketAddr,
         meanwhile: impl FnOnce(Client) -> F + 'static,
-        then: impl FnOnce(SimRt) -> A + 'static,
+        then: impl FnOnce(Runtime) -> A + 'static,
     ) -> T {
         let is_at = |node: &&NodeId| self.sim.node(**node).addr(at.port()) == at;
         let node = *self.schedule.nodes.iter().find(is_at).unwrap();
@@ -134,7 +134,7 @@ fn deposed_leader_does_not_report_a_sequence_gap() {
 }
 
 /// Fetches from `offset` with a last fetched epoch far newer than any the node knows.
-async fn fetch(rt: &SimRt, at: SocketAddr, offset: u64, any_replica: bool) -> FetchedPartition {
+async fn fetch(rt: &Runtime, at: SocketAddr, offset: u64, any_replica: bool) -> FetchedPartition {
     let part = FetchPartition {
         offset,
         last_epoch: Some(1_000),

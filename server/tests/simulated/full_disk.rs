@@ -14,7 +14,7 @@ use millpond_node::{
     meta::Change,
 };
 use millpond_query::Code;
-use millpond_runtime::{NodeId, Rt, sim::SimRt};
+use millpond_runtime::{NodeId, Rt};
 use millpond_shard::{Action, Modify, Statement, Write};
 use millpond_wire::messages::{CreateTopic, DeleteTopic, Done, Kind};
 use std::{rc::Rc, time::Duration};
@@ -23,7 +23,7 @@ const DISK_BYTES: u64 = 48 << 20;
 const DOCUMENT_BYTES: usize = 20_000;
 const SECOND: u64 = 1_000_000_000;
 
-type SimCore = Rc<Core<SimRt>>;
+type SimCore = Rc<Core>;
 
 fn name(collection: &str) -> Namespace {
     Namespace::new("d", collection).unwrap()

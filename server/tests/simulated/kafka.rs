@@ -20,7 +20,9 @@ use kafka_protocol::{
     protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes},
 };
 use millpond_batch::Producer;
-use millpond_runtime::{Conn, ConnRead, ConnWrite, Nanos, Rt, rt::timeout, sim::SimRt};
+use millpond_runtime::{
+    Conn, ConnRead, ConnWrite, Nanos, Rt, Runtime, SocketRead, SocketWrite, rt::timeout,
+};
 use std::{collections::VecDeque, net::SocketAddr, rc::Rc, time::Duration};
 
 const IN_FLIGHT_MAX: usize = 5;
@@ -60,7 +62,7 @@ enum Recovery {
 
 /// The producer of one partition. It works only while it is [polled](KafkaProducer::poll).
 pub(crate) struct KafkaProducer {
-    rt: SimRt,
+    rt: Runtime,
     marks: Rc<History>,
     bootstrap: Vec<SocketAddr>,
     topic: TopicName,
@@ -81,7 +83,7 @@ pub(crate) struct KafkaProducer {
 impl KafkaProducer {
     /// Creates a producer that begins each new connection at any of the `bootstrap` servers.
     pub(crate) fn new(
-        rt: &SimRt,
+        rt: &Runtime,
         marks: &Rc<History>,
         bootstrap: Vec<SocketAddr>,
         (topic, partition): (&'static str, u32),
@@ -268,13 +270,13 @@ fn version<Q: Request>() -> i16 {
 /// A connection whose responses arrive in the order of the requests.
 pub(crate) struct Connection {
     at: SocketAddr,
-    read: <<SimRt as Rt>::Conn as Conn>::Read,
-    write: <<SimRt as Rt>::Conn as Conn>::Write,
+    read: SocketRead,
+    write: SocketWrite,
     received: BytesMut,
 }
 
 impl Connection {
-    pub(crate) async fn dial(rt: &SimRt, at: SocketAddr) -> Option<Self> {
+    pub(crate) async fn dial(rt: &Runtime, at: SocketAddr) -> Option<Self> {
         let (read, write) = rt.dial(at).await.ok()?.split();
         Some(Self { at, read, write, received: BytesMut::new() })
     }

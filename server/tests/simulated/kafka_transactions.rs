@@ -33,9 +33,9 @@ use kafka_protocol::{
 };
 use millpond_batch::{Builder, Compression, DecompressLimits, Producer};
 use millpond_runtime::{
-    CoreId, Rt,
+    CoreId, Rt, Runtime,
     rt::timeout,
-    sim::{FaultPlan, ScheduleRng, SimRt},
+    sim::{FaultPlan, ScheduleRng},
 };
 use std::{
     cell::RefCell,
@@ -73,7 +73,7 @@ struct Ledger {
 }
 
 struct Client {
-    rt: SimRt,
+    rt: Runtime,
     history: Rc<History>,
     ledger: Rc<RefCell<Ledger>>,
     partitions: i32,

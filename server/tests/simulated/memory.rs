@@ -8,7 +8,7 @@ use millpond_node::{
     documents::{Batch, Caller, CursorOptions, ReadOptions},
 };
 use millpond_query::pipeline::Find;
-use millpond_runtime::{Rt, SchedulingClass, sim::SimRt};
+use millpond_runtime::{Rt, SchedulingClass};
 use millpond_shard::{Action, Modify, ReadConcern, Statement, Write};
 use std::{rc::Rc, time::Duration};
 
@@ -18,9 +18,9 @@ fn items() -> Namespace {
 
 /// Runs `work` on all inputs at the same time.
 async fn together<I: 'static, T: 'static>(
-    core: &Rc<Core<SimRt>>,
+    core: &Rc<Core>,
     inputs: Vec<I>,
-    work: impl AsyncFn(&Rc<Core<SimRt>>, I) -> Result<T> + Copy + 'static,
+    work: impl AsyncFn(&Rc<Core>, I) -> Result<T> + Copy + 'static,
 ) -> Result<Vec<T>> {
     let start = |input| {
         let (own, (sender, receiver)) = (Rc::clone(core), tokio::sync::oneshot::channel());
@@ -35,26 +35,26 @@ async fn together<I: 'static, T: 'static>(
     Ok(results)
 }
 
-async fn write(core: &Rc<Core<SimRt>>, statements: Vec<Statement>) -> Result<()> {
+async fn write(core: &Rc<Core>, statements: Vec<Statement>) -> Result<()> {
     let (caller, write) = (Caller::default(), Write { statements, ..Write::default() });
     let written = core.documents(&caller).write(&items(), write, true).await?;
     assert!(written.outcomes.iter().all(|outcome| outcome.error.is_none()));
     Ok(())
 }
 
-async fn open(core: &Rc<Core<SimRt>>, find: Find, concern: ReadConcern) -> Result<Batch> {
+async fn open(core: &Rc<Core>, find: Find, concern: ReadConcern) -> Result<Batch> {
     let (caller, options) = (Caller::default(), ReadOptions { concern, ..ReadOptions::default() });
     let query = core.documents(&caller).find(&items(), &find, &options).await?;
     let batch = core.documents(&caller).open(query, CursorOptions::default()).await?;
     Ok(Batch { permit: None, ..batch })
 }
 
-async fn open_now(core: &Rc<Core<SimRt>>, find: Find) -> Result<Batch> {
+async fn open_now(core: &Rc<Core>, find: Find) -> Result<Batch> {
     open(core, find, ReadConcern::Committed).await
 }
 
 /// Returns the `_id` of each result.
-async fn drain(core: &Rc<Core<SimRt>>, mut batch: Batch) -> Result<Vec<i32>> {
+async fn drain(core: &Rc<Core>, mut batch: Batch) -> Result<Vec<i32>> {
     let (caller, mut ids) = (Caller::default(), Vec::new());
     loop {
         let (id, cursor) = (|it: &Document| it.get("_id")?.as_i32(), batch.cursor);
@@ -134,8 +134,7 @@ fn concurrent_sorts_of_large_documents_all_succeed() {
             let item = doc! {"_id": n, "rank": -n, "text": ("x".repeat(250_000))};
             write(&core, vec![Statement::Insert(item)]).await?;
         }
-        let sort =
-            async |core: &Rc<Core<SimRt>>, find| drain(core, open_now(core, find).await?).await;
+        let sort = async |core: &Rc<Core>, find| drain(core, open_now(core, find).await?).await;
         let find = Find { sort: doc! {"rank": 1}, ..Find::default() };
         let results = together(&core, vec![find; 8], sort).await?;
         assert!(results.into_iter().all(|ids| ids.into_iter().eq((0..30).rev())));

@@ -20,7 +20,7 @@ use millpond_raft::RaftConfig;
 use millpond_runtime::{
     CoreId, NodeId, Rt,
     mailbox::mailbox,
-    sim::{FaultPlan, Sim, SimConfig, SimRt},
+    sim::{FaultPlan, Sim, SimConfig},
 };
 use millpond_wire::messages::{
     CreateTopic, DescribeCluster, DescribeClusterReply, Kind, Setting, TopicReply,
@@ -46,7 +46,7 @@ pub(crate) const RESERVE_BYTES: u64 = 8 << 20;
 /// Startup error of a node that could not join the cluster.
 const JOIN_FAILED: &str = "cannot join the cluster";
 
-type WeakCore = Weak<Started<SimRt>>;
+type WeakCore = Weak<Started>;
 
 /// The cores that have started. The main task of a core holds the only strong reference.
 #[derive(Default)]
@@ -54,7 +54,7 @@ pub(crate) struct RunningCores(RefCell<BTreeMap<(NodeId, CoreId), WeakCore>>);
 
 impl RunningCores {
     /// Returns the cores that are running, each with its node.
-    pub(crate) fn all(&self) -> Vec<(NodeId, Rc<Core<SimRt>>)> {
+    pub(crate) fn all(&self) -> Vec<(NodeId, Rc<Core>)> {
         let cores = self.0.borrow();
         cores
             .iter()

@@ -13,7 +13,7 @@ use millpond_node::{
     documents::{Caller, Definition, DocumentError, ReadOptions},
 };
 use millpond_query::{index::Index, pipeline::Find, plan::Hint};
-use millpond_runtime::{NodeId, Rt, SchedulingClass, sim::SimRt};
+use millpond_runtime::{NodeId, Rt, SchedulingClass};
 use millpond_shard::{Action, Modify, ReadConcern, Statement, TransactionId, Write};
 use std::{rc::Rc, time::Duration};
 
@@ -29,7 +29,7 @@ fn users() -> Namespace {
 /// Runs `work` on the first core, once all partitions have leaders.
 pub(crate) fn on_node<T: 'static>(
     nodes: &Nodes,
-    work: impl AsyncFnOnce(Rc<Core<SimRt>>) -> Result<T> + 'static,
+    work: impl AsyncFnOnce(Rc<Core>) -> Result<T> + 'static,
 ) -> T {
     let serving = || nodes.health(|it| it.leaderless.is_empty()).map(|()| nodes.cores.all());
     let (_, core) = nodes.until("the node serves", serving).remove(0);
@@ -38,7 +38,7 @@ pub(crate) fn on_node<T: 'static>(
     nodes.sim.block_on(CLIENTS, |_| receiver).unwrap().unwrap().unwrap()
 }
 
-async fn fill(core: Rc<Core<SimRt>>) -> Result<()> {
+async fn fill(core: Rc<Core>) -> Result<()> {
     let (caller, user) =
         (Caller::default(), |n: i32| doc! {"_id": n, "a": n, "b": n % 10, "c": -n});
     let documents = core.documents(&caller);
@@ -50,7 +50,7 @@ async fn fill(core: Rc<Core<SimRt>>) -> Result<()> {
 }
 
 /// Returns the results, the keys and the documents of each query.
-async fn costs(core: Rc<Core<SimRt>>, concern: ReadConcern) -> Result<Vec<[u64; 3]>> {
+async fn costs(core: Rc<Core>, concern: ReadConcern) -> Result<Vec<[u64; 3]>> {
     let (caller, mut all) = (Caller::default(), Vec::new());
     let documents = core.documents(&caller);
     let find = |filter| Find { filter, ..Find::default() };
@@ -69,7 +69,7 @@ async fn costs(core: Rc<Core<SimRt>>, concern: ReadConcern) -> Result<Vec<[u64; 
 }
 
 /// Updates the matches of a filter, and returns their number and the documents that it examined.
-async fn update(core: Rc<Core<SimRt>>, filter: Document) -> Result<(u64, u64)> {
+async fn update(core: Rc<Core>, filter: Document) -> Result<(u64, u64)> {
     let (update, array_filters) = (doc! {"$inc": {"n": 1}}.into(), Vec::new());
     let action = Action::Update { update, array_filters, constants: None, upsert: false };
     let statements = vec![Modify { multi: true, ..Modify::new(filter, action) }.into()];
@@ -186,9 +186,8 @@ fn snapshots_during_a_rename_repeat_or_fail() {
 #[test]
 fn wrong_clock_neither_purges_a_dropped_collection_nor_blocks_its_name() {
     let (nodes, week_ms) = (start(), 7 * 24 * 3_600_000);
-    let drop_users = async |core: Rc<Core<SimRt>>| {
-        core.documents(&Caller::default()).drop_collection(&users()).await
-    };
+    let drop_users =
+        async |core: Rc<Core>| core.documents(&Caller::default()).drop_collection(&users()).await;
     on_node(&nodes, drop_users);
     nodes.run_for(QUIET);
     for jump_ms in [week_ms, -week_ms] {

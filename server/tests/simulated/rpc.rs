@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use millpond_node::remote::{handshake, hello, read_frame};
-use millpond_runtime::{Conn, ConnWrite, Rt, rt::timeout, sim::SimRt};
+use millpond_runtime::{Conn, ConnWrite, Rt, Runtime, SocketRead, SocketWrite, rt::timeout};
 use millpond_wire::{
     frame::{Flags, encode},
     messages::{Code, Failure, Kind},
@@ -34,8 +34,8 @@ impl RequestError {
     }
 }
 
-type Read = <<SimRt as Rt>::Conn as Conn>::Read;
-type Write = <<SimRt as Rt>::Conn as Conn>::Write;
+type Read = SocketRead;
+type Write = SocketWrite;
 
 /// An idle connection that has completed its handshake.
 pub(crate) struct Connection {
@@ -45,7 +45,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) async fn dial(rt: &SimRt, at: SocketAddr) -> Result<Self, RequestError> {
+    pub(crate) async fn dial(rt: &Runtime, at: SocketAddr) -> Result<Self, RequestError> {
         let reached = timeout(rt, CONNECT_TIMEOUT, async {
             let (mut read, mut write) = rt.dial(at).await.ok()?.split();
             let mut buf = BytesMut::new();
@@ -60,7 +60,7 @@ impl Connection {
     /// After a timeout the connection must be discarded, because the request may still arrive.
     pub(crate) async fn call<M: Message + Default>(
         &mut self,
-        rt: &SimRt,
+        rt: &Runtime,
         kind: Kind,
         request: &impl Message,
         payload: &[u8],
@@ -85,7 +85,7 @@ impl Connection {
 
 /// Sends one request on a new connection.
 pub(crate) async fn call<M: Message + Default>(
-    rt: &SimRt,
+    rt: &Runtime,
     at: SocketAddr,
     kind: Kind,
     request: &impl Message,

@@ -1,7 +1,7 @@
 //! The seeded simulator: whole clusters in one thread, one virtual time and one seed.
 //!
 //! The same seed, configuration and program give the same run, poll by poll ([`Sim::trace_hash`]).
-//! The program is any code generic over [`crate::Rt`]. A test starts it on simulated nodes, injects
+//! The program is any code that uses a [`Runtime`]. A test starts it on simulated nodes, injects
 //! faults and checks the result:
 //!
 //! ```
@@ -25,14 +25,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Modules, in reading order:
-//! - [`faults`](FaultPlan): the fault plan
-//! - `rng`: randomness
-//! - `world`: the executor
-//! - `disk`, `file`: the disk model and its files
-//! - `net`, `conn`: the network model and its connections
-//! - `rt`: the runtime trait implementation
-//! - `node`: test controls for a node
+//! This module has the controls of a test. The module `simulated` is the backend behind them.
 //!
 //! Directories give only POSIX guarantees. A file is certain to survive a power failure only if its
 //! directory was synced after its creation, and a directory only if its *parent* was, up to the
@@ -43,29 +36,24 @@
 //! To stay deterministic, a program must not use `tokio::select!` without `biased` (it uses
 //! thread-local randomness) or iterate over a map with a random hasher.
 
-mod conn;
-mod disk;
-mod faults;
-mod file;
-mod net;
 mod node;
-mod rng;
-mod rt;
-mod schedule_rng;
-mod world;
 
-pub use conn::{SimConn, SimConnRead, SimConnWrite, SimListener};
-pub use faults::{DiskFault, FaultPlan};
-pub use file::{SimBuf, SimFile};
+pub use crate::simulated::{
+    faults::{DiskFault, FaultPlan},
+    schedule_rng::ScheduleRng,
+    stopped::Stopped,
+};
 pub use node::{DiskImage, SimDisk, SimNode};
-pub use rt::SimRt;
-pub use schedule_rng::ScheduleRng;
 
-use crate::{CoreId, NodeId};
-use net::Net;
-use rng::SimRng;
+use crate::{
+    CoreId, NodeId, Runtime,
+    simulated::{
+        net::Net,
+        rng::SimRng,
+        world::{RunEnd, State, World},
+    },
+};
 use std::{cell::RefCell, collections::BTreeMap, fmt, future::Future, rc::Rc, time::Duration};
-use world::{RunEnd, State, World};
 
 /// How long [`Sim::block_on`] lets its task run, in virtual time.
 const BLOCK_ON_LIMIT: Duration = Duration::from_secs(24 * 3600);
@@ -83,73 +71,6 @@ impl From<u64> for SimConfig {
     /// A seed without faults.
     fn from(seed: u64) -> Self {
         Self { seed, faults: FaultPlan::none() }
-    }
-}
-
-/// Reason why a run ended unexpectedly. Each variant includes the seed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum Stopped {
-    /// A task panicked.
-    #[error("seed {seed}: task {task} panicked: {message}")]
-    Panicked {
-        /// The seed of the run.
-        seed: u64,
-        /// Node, core and name of the task.
-        task: String,
-        /// The panic's message.
-        message: String,
-    },
-    /// No task is runnable, no timer is pending, and the awaited condition is still false.
-    #[error("seed {seed}: deadlock; waiting: {}", Names(tasks))]
-    Deadlock {
-        /// The seed of the run.
-        seed: u64,
-        /// Node, core and name of every task.
-        tasks: Vec<String>,
-    },
-    /// The virtual time that the test allowed is over.
-    #[error("seed {seed}: not done within {limit:?}; running: {}", Names(tasks))]
-    OutOfTime {
-        /// The seed of the run.
-        seed: u64,
-        /// Virtual time allowed.
-        limit: Duration,
-        /// Node, core and name of every task.
-        tasks: Vec<String>,
-    },
-    /// The node died under a [`Sim::block_on`].
-    #[error(
-        "seed {seed}: node {node} went down{}",
-        halted.as_ref().map_or(String::new(), |why| format!(": {why}"))
-    )]
-    NodeDown {
-        /// The seed of the run.
-        seed: u64,
-        /// The node.
-        node: NodeId,
-        /// The halt message, if the node halted.
-        halted: Option<String>,
-    },
-    /// Tasks wake each other for ever.
-    #[error("seed {seed}: livelock, poll limit exceeded; running: {}", Names(tasks))]
-    Livelock {
-        /// The seed of the run.
-        seed: u64,
-        /// Node, core and name of every task.
-        tasks: Vec<String>,
-    },
-}
-
-struct Names<'a>(&'a [String]);
-
-impl fmt::Display for Names<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.is_empty() {
-            f.write_str("no task at all")
-        } else {
-            f.write_str(&self.0.join(", "))
-        }
     }
 }
 
@@ -206,7 +127,7 @@ impl Sim {
     pub fn block_on<T: 'static, F: Future<Output = T> + 'static>(
         &self,
         node: NodeId,
-        task: impl FnOnce(SimRt) -> F,
+        task: impl FnOnce(Runtime) -> F,
     ) -> Result<T, Stopped> {
         let result = Rc::new(RefCell::new(None));
         let (slot, node) = (result.clone(), self.node(node));

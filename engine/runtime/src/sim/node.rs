@@ -1,12 +1,15 @@
 //! Test controls for one node and its disk.
 
-use super::{
-    DiskFault, SimRt,
-    disk::{Disk, image::Image},
-    net::ip_of,
-    world::World,
+use crate::{
+    CoreId, NodeId, Runtime,
+    simulated::{
+        disk::{Disk, image::Image},
+        faults::DiskFault,
+        net::ip_of,
+        rt::SimRt,
+        world::World,
+    },
 };
-use crate::{CoreId, NodeId};
 use std::{
     collections::BTreeMap,
     future::Future,
@@ -44,7 +47,7 @@ impl SimNode {
     pub fn start<F: Future<Output = ()> + 'static>(
         &self,
         core: CoreId,
-        task: impl FnOnce(SimRt) -> F,
+        task: impl FnOnce(Runtime) -> F,
     ) {
         assert!(self.is_up(), "node {} is down: restart it first", self.id);
         let task = task(self.rt(core));
@@ -53,8 +56,9 @@ impl SimNode {
 
     /// Returns a core's runtime handle, for use inside a run or for calls that do not wait.
     #[must_use]
-    pub fn rt(&self, core: CoreId) -> SimRt {
-        SimRt { world: self.world.clone(), node: self.id, core, incarnation: self.incarnation() }
+    pub fn rt(&self, core: CoreId) -> Runtime {
+        let (world, incarnation) = (self.world.clone(), self.incarnation());
+        SimRt { world, node: self.id, core, incarnation }.into()
     }
 
     pub(super) fn incarnation(&self) -> u64 {
@@ -64,7 +68,7 @@ impl SimNode {
     /// Whether its process runs.
     #[must_use]
     pub fn is_up(&self) -> bool {
-        self.world.nodes.borrow().get(&self.id).is_some_and(super::world::Node::runs)
+        self.world.nodes.borrow().get(&self.id).is_some_and(crate::simulated::world::Node::runs)
     }
 
     /// Polls of all its tasks since its last start.
@@ -114,7 +118,7 @@ impl DiskImage {
 }
 
 impl SimDisk {
-    fn with<T>(&self, op: impl FnOnce(&mut Disk, &mut super::rng::SimRng) -> T) -> T {
+    fn with<T>(&self, op: impl FnOnce(&mut Disk, &mut crate::simulated::rng::SimRng) -> T) -> T {
         let world = &self.node.world;
         let mut nodes = world.nodes.borrow_mut();
         let node =

@@ -7,8 +7,11 @@ mod net;
 
 use super::*;
 use crate::{
-    Conn, ConnRead, ConnWrite, CoreId, File, IoBuf, IoError, Listener, NodeId, Open, Rt,
-    SchedulingClass, mailbox::mailbox, rt::timeout,
+    AnyBuf, AnyFile, Conn, ConnRead, ConnWrite, CoreId, File, IoBuf, IoError, Listener, NodeId,
+    Open, Rt, SchedulingClass, Socket, SocketRead,
+    mailbox::mailbox,
+    rt::timeout,
+    simulated::{file, rng},
 };
 use bytes::{Bytes, BytesMut};
 use std::{
@@ -25,7 +28,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// A buffer of whole blocks, every byte the same.
-fn filled(file: &SimFile, blocks: usize, byte: u8) -> SimBuf {
+fn filled(file: &AnyFile, blocks: usize, byte: u8) -> AnyBuf {
     let mut buf = file.buf(blocks * 4096);
     buf.put(&vec![byte; blocks * 4096]);
     buf
@@ -33,7 +36,7 @@ fn filled(file: &SimFile, blocks: usize, byte: u8) -> SimBuf {
 
 /// A file server that writes received data in blocks and acknowledges each with one byte after
 /// syncing.
-async fn store_and_answer(rt: SimRt) -> crate::Result<()> {
+async fn store_and_answer(rt: Runtime) -> crate::Result<()> {
     let listener = rt.listen("0.0.0.0:7400".parse().expect("an address")).await?;
     let file = Rc::new(rt.open(Path::new("/log"), Open::Create).await?);
     rt.sync_dir(Path::new("/")).await?;
@@ -62,7 +65,7 @@ async fn store_and_answer(rt: SimRt) -> crate::Result<()> {
 }
 
 /// Sends ten messages and returns how many were acknowledged.
-async fn run_client(rt: SimRt, to: std::net::SocketAddr) -> usize {
+async fn run_client(rt: Runtime, to: std::net::SocketAddr) -> usize {
     let mut answered = 0;
     for n in 0..10_u8 {
         rt.sleep(Duration::from_millis(rt.rand() % 20)).await;
@@ -244,9 +247,9 @@ fn crash_comes_at_each_poll() {
 
 /// Calls into the runtime from its destructor.
 struct UsesRtOnDrop {
-    rt: SimRt,
+    rt: Runtime,
     dropped: Rc<Cell<u32>>,
-    held: Option<(SimFile, SimConn)>,
+    held: Option<(AnyFile, Socket)>,
 }
 
 impl Drop for UsesRtOnDrop {

@@ -15,12 +15,10 @@
 #![expect(clippy::disallowed_methods, reason = "the files are read by the control thread")]
 
 mod name;
-mod runtime;
 mod stream;
 #[cfg(test)]
 mod tests;
 
-pub use runtime::Secure;
 pub use stream::{Stream, StreamRead, StreamWrite};
 
 use crate::TransportSecurity;

@@ -90,7 +90,7 @@ fn tls_error(error: rustls::Error) -> IoError {
 
 impl<C: Conn> Stream<C> {
     /// Performs the client handshake with another node, if TLS between nodes is configured.
-    pub(super) async fn dialled(conn: C, tls: Option<&Tls>) -> Result<Self> {
+    pub(crate) async fn dialled(conn: C, tls: Option<&Tls>) -> Result<Self> {
         let Some(client) = tls.and_then(|tls| tls.configs().client.clone()) else {
             return Ok(Self::Raw(conn, None));
         };

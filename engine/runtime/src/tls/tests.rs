@@ -4,9 +4,9 @@
     reason = "files of certificates are read by the control thread, before there are cores"
 )]
 
-use super::{Secure, Tls, TlsError, TlsFiles};
+use super::{Tls, TlsError, TlsFiles};
 use crate::{
-    Conn, ConnRead, ConnWrite, IoError, Listener, Rt, SchedulingClass, TransportSecurity,
+    Conn, ConnRead, ConnWrite, IoError, Listener, Rt, Runtime, SchedulingClass, TransportSecurity,
     backend_tests::run, ring::RingRt,
 };
 use bytes::{Bytes, BytesMut};
@@ -49,8 +49,8 @@ impl Authority {
     }
 }
 
-fn secure(rt: &RingRt, files: &TlsFiles) -> Secure<RingRt> {
-    Secure::new(rt.clone(), Some(Tls::read(files).expect("good files")))
+fn secure(rt: &RingRt, files: &TlsFiles) -> Runtime {
+    Runtime::from(rt.clone()).with_tls(Some(Tls::read(files).expect("good files")))
 }
 
 fn loopback() -> SocketAddr {
@@ -125,7 +125,7 @@ fn untrusted_and_plaintext_peers_are_rejected() {
         // without TLS.
         let strange = secure(&rt, &theirs.node(&dir, "theirs", Some(&ours), false));
         let wary = secure(&rt, &ours.node(&dir, "wary", Some(&theirs), false));
-        let clear = Secure::new(rt.clone(), None);
+        let clear = Runtime::from(rt.clone());
         for dialling in [strange, wary, clear] {
             let at = listener.local();
             let (opened, ()) = zip(
@@ -157,7 +157,7 @@ fn clients_are_known_by_their_names() {
         let listener = node.listen(loopback()).await.expect("listen");
         let at = listener.local();
         let ann = secure(&rt, &clients.node(&dir, "ann", Some(&nodes), false));
-        let shown = async |dialling: &Secure<RingRt>| {
+        let shown = async |dialling: &Runtime| {
             let opened = zip(
                 async { listener.accept().await.expect("accept").open().await },
                 dialling.dial(at),
@@ -214,9 +214,9 @@ fn optional_tls_accepts_plaintext_and_tls() {
         let at = listener.local();
         // The last one begins as a handshake does, but for the third byte.
         for (dialling, sent, shown) in [
-            (Secure::new(rt.clone(), None), &b"hello"[..], TransportSecurity::Plain),
+            (Runtime::from(rt.clone()), &b"hello"[..], TransportSecurity::Plain),
             (node.clone(), b"hello", TransportSecurity::Node),
-            (Secure::new(rt.clone(), None), b"\x16\x03\0hello", TransportSecurity::Plain),
+            (Runtime::from(rt.clone()), b"\x16\x03\0hello", TransportSecurity::Plain),
         ] {
             let (received, ()) = zip(
                 async {

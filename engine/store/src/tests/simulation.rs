@@ -13,8 +13,8 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_runtime::{
-    CoreId, Rt, SchedulingClass,
-    sim::{DiskFault, FaultPlan, ScheduleRng, Sim, SimRt, for_seeds},
+    CoreId, Rt, Runtime, SchedulingClass,
+    sim::{DiskFault, FaultPlan, ScheduleRng, Sim, for_seeds},
 };
 use std::{cell::RefCell, ops::Bound, path::Path, rc::Rc, time::Duration};
 
@@ -34,14 +34,14 @@ struct Run {
 
 struct Workload {
     run: Run,
-    rt: SimRt,
+    rt: Runtime,
     store: Store,
     rng: ScheduleRng,
     snapshots: Vec<(Incarnation, Snapshot)>,
 }
 
 impl Workload {
-    async fn open(run: Run, rt: SimRt) -> Self {
+    async fn open(run: Run, rt: Runtime) -> Self {
         let store = loop {
             match Store::open(&rt, DIR.as_ref(), run.config.clone()).await {
                 Ok(store) => break store,
@@ -329,7 +329,7 @@ fn store_matches_the_model_across_crashes_and_disk_faults() {
         (0..RESTARTS).for_each(|_| run_until_crash(&sim, run.clone()));
 
         sim.set_faults(FaultPlan::none());
-        let finish = |rt: SimRt| async move {
+        let finish = |rt: Runtime| async move {
             let mut workload = Workload::open(run, rt.clone()).await;
             workload.work(50).await;
             rt.sleep(Duration::from_secs(60)).await;

@@ -29,8 +29,8 @@ const READ_BYTES: usize = 512 << 10;
 const UNCACHED_DIVISOR: u64 = 256;
 
 /// The segments that a pass reads.
-pub(super) struct Source<'a, R: Rt> {
-    pub(super) group: &'a GroupSegments<R>,
+pub(super) struct Source<'a> {
+    pub(super) group: &'a GroupSegments,
     pub(super) previous: PreviousVersion,
     pub(super) is_cancelled: &'a dyn Fn() -> bool,
     pub(super) segment_bytes: u64,
@@ -42,11 +42,11 @@ pub(super) fn batches(raw: &Bytes) -> impl Iterator<Item = Bytes> {
 }
 
 /// Returns the error for a block whose content is invalid.
-pub(super) fn invalid<R: Rt>(opened: &Opened<R>, block: &BlockIndex, what: String) -> LogError {
+pub(super) fn invalid(opened: &Opened, block: &BlockIndex, what: String) -> LogError {
     corrupt(&opened.file.path, block.position, u64::from(block.len), Damage(what))
 }
 
-impl<R: Rt> Source<'_, R> {
+impl Source<'_> {
     fn ensure_running(&self) -> Result<()> {
         if self.group.is_deleted() || (self.is_cancelled)() {
             return Err(LogError::UnknownGroup { group: self.group.group() });
@@ -57,7 +57,7 @@ impl<R: Rt> Source<'_, R> {
     /// Reads some blocks from number `next` on and advances it; `None` after the last block.
     pub(super) async fn next_blocks(
         &self,
-        opened: &Opened<R>,
+        opened: &Opened,
         next: &mut usize,
     ) -> Result<Option<Run>> {
         self.ensure_running()?;

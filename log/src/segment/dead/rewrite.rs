@@ -35,14 +35,14 @@ pub(super) struct Rewrite<'a> {
 
 impl Rewrite<'_> {
     /// Replaces the inputs and returns the size of the output.
-    pub(super) async fn execute<R: Rt>(&self, source: &Source<'_, R>) -> Result<u64> {
+    pub(super) async fn execute(&self, source: &Source<'_>) -> Result<u64> {
         let written = self.write(source).await;
         let bytes = output::replace(source.group, &self.run.inputs, written).await?;
         source.remove_cached(&self.run.inputs).await;
         bytes.ok_or(LogError::UnknownGroup { group: source.group.group() })
     }
 
-    async fn write<R: Rt>(&self, source: &Source<'_, R>) -> Result<Sealed> {
+    async fn write(&self, source: &Source<'_>) -> Result<Sealed> {
         let (group, inputs, offsets) = (source.group, &self.run.inputs, self.run.offsets());
         let mut out = Output::create(group, inputs, self.level, COLLECTION_BLOCK_BYTES).await?;
         let mut builder = SummaryBuilder::new(self.survey.horizon());
@@ -66,12 +66,12 @@ impl Rewrite<'_> {
     }
 
     /// Adds the surviving records of a segment to the output and to its summary.
-    async fn copy<R: Rt>(
+    async fn copy(
         &self,
-        source: &Source<'_, R>,
-        opened: &Opened<R>,
+        source: &Source<'_>,
+        opened: &Opened,
         builder: &mut SummaryBuilder,
-        out: &mut Output<R>,
+        out: &mut Output,
     ) -> Result<()> {
         let (rt, mut next) = (source.group.cache().rt(), 0);
         while let Some(blocks) = source.next_blocks(opened, &mut next).await? {

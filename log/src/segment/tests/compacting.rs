@@ -1,4 +1,5 @@
 //! Compaction tests: retained records, memory limits and crash recovery.
+use millpond_runtime::Runtime;
 
 use super::*;
 use crate::{
@@ -48,7 +49,7 @@ fn config() -> GroupConfig {
 }
 
 /// Appends each run of entries as a segment; the last one is active.
-async fn segments(rt: &SimRt, runs: Vec<Vec<Entry>>) -> (GroupSegments<SimRt>, Mark) {
+async fn segments(rt: &Runtime, runs: Vec<Vec<Entry>>) -> (GroupSegments, Mark) {
     rt.create_dir_all("/groups".as_ref()).await.expect("create");
     rt.sync_dir("/".as_ref()).await.expect("sync");
     let group = fresh(rt);
@@ -60,12 +61,7 @@ async fn segments(rt: &SimRt, runs: Vec<Vec<Entry>>) -> (GroupSegments<SimRt>, M
     (group, mark.expect("at least one run"))
 }
 
-async fn compact(
-    group: &GroupSegments<SimRt>,
-    mark: Mark,
-    now_ms: i64,
-    keys_max: usize,
-) -> Compacted {
+async fn compact(group: &GroupSegments, mark: Mark, now_ms: i64, keys_max: usize) -> Compacted {
     let range = compact::pick(&group.sealed(), mark.name.base_offset, &config(), now_ms);
     // Outputs may be large again: only the inputs were to be small.
     let config = GroupConfig { segment_bytes: 1 << 20, ..config() };
@@ -74,7 +70,7 @@ async fn compact(
         .expect("compact")
 }
 
-async fn rows(group: &GroupSegments<SimRt>) -> Vec<Record> {
+async fn rows(group: &GroupSegments) -> Vec<Record> {
     let all = group.read(Offset(0), ALL).await.expect("read").batches;
     all.iter()
         .flat_map(|b| {
@@ -83,7 +79,7 @@ async fn rows(group: &GroupSegments<SimRt>) -> Vec<Record> {
         .collect()
 }
 
-async fn left(group: &GroupSegments<SimRt>) -> Vec<u64> {
+async fn left(group: &GroupSegments) -> Vec<u64> {
     rows(group).await.iter().map(|r| r.offset).collect()
 }
 
@@ -275,7 +271,7 @@ fn undecided_and_unparsable_records_supersede_nothing() {
 }
 
 /// Writes a log in which producer 1 commits, aborts and commits again while producer 2 commits.
-async fn transactional_log(rt: &SimRt) -> (GroupSegments<SimRt>, Outcomes) {
+async fn transactional_log(rt: &Runtime) -> (GroupSegments, Outcomes) {
     let data = |base, id, (key, value): Pair| {
         let mut builder = Builder::new(Compression::None, 256);
         builder.set_transactional();
@@ -304,7 +300,7 @@ async fn transactional_log(rt: &SimRt) -> (GroupSegments<SimRt>, Outcomes) {
 
 /// Compacts all sealed segments and returns the remaining offsets.
 async fn compact_with(
-    group: &GroupSegments<SimRt>,
+    group: &GroupSegments,
     outcomes: &Outcomes,
     now_ms: i64,
     keys_max: usize,

@@ -1,5 +1,6 @@
 //! Model test of a group's segments against a list of records, with random appends, rolls,
 //! restarts, unjournaled writes, trims, compactions, reads and timestamp lookups.
+use millpond_runtime::Runtime;
 
 use super::*;
 use crate::segment::compact::{Budget, pick, run_within};
@@ -50,8 +51,8 @@ const KEYS: u64 = 9;
 const NOW_MS: i64 = 50_000;
 
 struct World {
-    rt: SimRt,
-    group: GroupSegments<SimRt>,
+    rt: Runtime,
+    group: GroupSegments,
     /// Expected records from `start` on.
     log: Vec<Record>,
     start: u64,
@@ -71,7 +72,7 @@ fn group_config() -> GroupConfig {
 }
 
 impl World {
-    async fn new(rt: SimRt) -> Self {
+    async fn new(rt: Runtime) -> Self {
         rt.create_dir_all("/groups".as_ref()).await.expect("create");
         rt.sync_dir("/".as_ref()).await.expect("sync");
         let group = fresh(&rt);

@@ -46,14 +46,14 @@ fn forbidden() -> Refused {
 }
 
 /// Estimates the memory of a response, in bytes.
-pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
+pub(super) fn estimate_memory(frontend: &Frontend) -> usize {
     frontend.core.catalog.borrow().acls().len() * ACL_BYTES
 }
 
 /// Handles DescribeAcls.
-pub(super) async fn describe<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn describe(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DescribeAclsRequest = decoded(request)?;
@@ -130,9 +130,9 @@ fn filter(
 }
 
 /// Handles CreateAcls. Valid ACLs are added in chunks, and each gets its own result.
-pub(super) async fn create<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn create(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: CreateAclsRequest = decoded(request)?;
@@ -180,7 +180,7 @@ fn parse_creation(creation: &AclCreation) -> Result<Acl, Refused> {
     acl.checked().map_err(|why| refused(codes::INVALID_REQUEST, why))
 }
 
-async fn alter<R: Rt>(frontend: &Rc<Frontend<R>>, wanted: AlterAcls) -> Result<(), Failure> {
+async fn alter(frontend: &Rc<Frontend>, wanted: AlterAcls) -> Result<(), Failure> {
     if wanted.add.is_empty() && wanted.remove.is_empty() {
         return Ok(());
     }
@@ -191,9 +191,9 @@ async fn alter<R: Rt>(frontend: &Rc<Frontend<R>>, wanted: AlterAcls) -> Result<(
 }
 
 /// Handles DeleteAcls, applying the filters in order.
-pub(super) async fn delete<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn delete(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DeleteAclsRequest = decoded(request)?;
@@ -220,8 +220,8 @@ pub(super) async fn delete<R: Rt>(
     respond(request, &DeleteAclsResponse::default().with_filter_results(results))
 }
 
-async fn delete_one<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
+async fn delete_one(
+    frontend: &Rc<Frontend>,
     req: DeleteAclsFilter,
     gone: &mut BTreeSet<Acl>,
 ) -> Result<Vec<Acl>, Refused> {

@@ -35,9 +35,9 @@ const EPOCHS_SINCE: i16 = 5;
 
 /// Handles OffsetCommit and responds once the offsets are durable. Large commits are split into
 /// several batches.
-pub(super) async fn commit<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn commit(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: OffsetCommitRequest = decoded(request)?;
@@ -119,12 +119,7 @@ struct Chunk {
 }
 
 impl Chunk {
-    async fn commit<R: Rt>(
-        self,
-        frontend: &Rc<Frontend<R>>,
-        options: &CommitOptions,
-        codes: &mut [i16],
-    ) {
+    async fn commit(self, frontend: &Rc<Frontend>, options: &CommitOptions, codes: &mut [i16]) {
         // An empty commit is validated too.
         let kept = groups::outcome(
             frontend
@@ -209,7 +204,7 @@ struct FetchedOffset {
 
 /// Estimates the memory of a response, in bytes, from the listed partitions or else the largest
 /// group.
-pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) -> usize {
+pub(super) fn estimate_memory(frontend: &Frontend, request: &Request) -> usize {
     let Ok(req) = decoded::<OffsetFetchRequest>(request) else { return 0 };
     let everything = frontend.core.coordinators.largest_group();
     let named = req
@@ -227,9 +222,9 @@ pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) 
 }
 
 /// Handles OffsetFetch.
-pub(super) async fn fetch<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn fetch(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
@@ -315,9 +310,9 @@ pub(super) async fn fetch<R: Rt>(
 
 /// Fetches one group's offsets and its error code. With `stable`, offsets that a pending
 /// transaction may change are withheld.
-async fn group_offsets<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+async fn group_offsets(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     sender: MemberRef,
     wanted: RequestedPartitions,
     stable: bool,
@@ -389,9 +384,9 @@ async fn group_offsets<R: Rt>(
 }
 
 /// Handles OffsetDelete for topics that no member subscribes to.
-pub(super) async fn delete<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn delete(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let mut req: OffsetDeleteRequest = decoded(request)?;

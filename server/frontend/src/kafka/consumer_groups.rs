@@ -37,13 +37,13 @@ const SLOT_BYTES: usize = 24;
 
 /// Estimates the memory of a heartbeat response, in bytes. An assignment may cover all
 /// partitions of the largest group.
-pub(super) fn estimate_heartbeat_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
+pub(super) fn estimate_heartbeat_memory(frontend: &Frontend) -> usize {
     frontend.core.coordinators.largest_group().min(frontend.core.catalog.borrow().partitions())
         * SLOT_BYTES
 }
 
 /// Estimates the memory of a ConsumerGroupDescribe response, in bytes.
-pub(super) fn estimate_describe_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) -> usize {
+pub(super) fn estimate_describe_memory(frontend: &Frontend, request: &Request) -> usize {
     group_admin::estimate_groups_memory(
         frontend,
         decoded::<ConsumerGroupDescribeRequest>(request).map_or(0, |req| req.group_ids.len()),
@@ -51,9 +51,9 @@ pub(super) fn estimate_describe_memory<R: Rt>(frontend: &Frontend<R>, request: &
 }
 
 /// Handles ConsumerGroupHeartbeat, by which a member joins, stays alive or leaves.
-pub(super) async fn heartbeat<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn heartbeat(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: ConsumerGroupHeartbeatRequest = decoded(request)?;
@@ -114,7 +114,7 @@ pub(super) async fn heartbeat<R: Rt>(
     respond(request, &response)
 }
 
-fn slots<R: Rt>(frontend: &Frontend<R>, topics: &[Owned]) -> BTreeSet<Slot> {
+fn slots(frontend: &Frontend, topics: &[Owned]) -> BTreeSet<Slot> {
     let known = topics.iter().filter_map(|topic| {
         Some((topic_number(frontend, TopicId(topic.topic_id.into_bytes()))?, &topic.partitions))
     });
@@ -128,11 +128,7 @@ fn slots<R: Rt>(frontend: &Frontend<R>, topics: &[Owned]) -> BTreeSet<Slot> {
 
 /// Encodes a member's assignment, omitting topics that matched its pattern but that the client may
 /// not describe.
-fn assignment<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
-    assigned: &BTreeSet<Slot>,
-) -> Assignment {
+fn assignment(frontend: &Frontend, conn: &Conn, assigned: &BTreeSet<Slot>) -> Assignment {
     let sees = |number: u64| {
         let name =
             frontend.core.catalog.borrow().topic_by_id(number).map(|topic| topic.name.clone());
@@ -153,9 +149,9 @@ fn partitions(ours: Vec<u32>) -> Vec<i32> {
 }
 
 /// Handles ConsumerGroupDescribe: members, epochs, and current and target assignments.
-pub(super) async fn describe<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn describe(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: ConsumerGroupDescribeRequest = decoded(request)?;
@@ -206,11 +202,7 @@ pub(super) async fn describe<R: Rt>(
     respond(request, &ConsumerGroupDescribeResponse::default().with_groups(groups))
 }
 
-fn may_describe_topics<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
-    members: &[DescribedMember],
-) -> bool {
+fn may_describe_topics(frontend: &Frontend, conn: &Conn, members: &[DescribedMember]) -> bool {
     let parts = members
         .iter()
         .flat_map(|m| m.assigned.iter().chain(&m.target).map(|part| part.topic.as_str()));
@@ -218,7 +210,7 @@ fn may_describe_topics<R: Rt>(
     frontend.denied(conn, Operation::Describe, parts.chain(names)).is_empty()
 }
 
-fn member<R: Rt>(frontend: &Frontend<R>, version: i16, m: DescribedMember) -> Member {
+fn member(frontend: &Frontend, version: i16, m: DescribedMember) -> Member {
     let to_assignment = |parts: Vec<Parts>| {
         let topic = |part: Parts| {
             let topic = DescribedPartitions::default()

@@ -31,7 +31,7 @@ struct Retry {
 }
 
 impl Retry {
-    fn within<R: Rt>(frontend: &Frontend<R>, timeout: Duration) -> Self {
+    fn within(frontend: &Frontend, timeout: Duration) -> Self {
         Self {
             until: frontend.core.rt.mono().saturating_add(timeout.as_nanos() as u64),
             in_doubt: false,
@@ -42,7 +42,7 @@ impl Retry {
     ///
     /// Retriable failures are a missing leader, an unknown outcome and a stale local catalog, which
     /// is refreshed first.
-    async fn should_retry<R: Rt>(&mut self, frontend: &Rc<Frontend<R>>, failure: &Failure) -> bool {
+    async fn should_retry(&mut self, frontend: &Rc<Frontend>, failure: &Failure) -> bool {
         let core = &frontend.core;
         self.in_doubt |= failure.code() == Code::MaybeDone;
         let is_retriable = matches!(
@@ -65,8 +65,8 @@ impl Retry {
 /// Retries within `timeout` while there is no leader or no response, so the change must be
 /// idempotent. The argument of `request` is true if an earlier attempt may have succeeded. Returns
 /// the native response.
-pub(super) async fn change<R: Rt, Q: Message + Clone, M: Message + Default>(
-    frontend: &Rc<Frontend<R>>,
+pub(super) async fn change<Q: Message + Clone, M: Message + Default>(
+    frontend: &Rc<Frontend>,
     (kind, request): (Kind, impl Fn(bool) -> Q),
     (change, to_reply): (impl Fn(Q) -> Change, impl Fn(Changed) -> M),
     timeout: Duration,
@@ -83,8 +83,8 @@ pub(super) async fn change<R: Rt, Q: Message + Clone, M: Message + Default>(
 }
 
 /// Creates a topic through the catalog's leader. Returns its id, settings, partitions and replicas.
-pub(super) async fn create_topic<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
+pub(super) async fn create_topic(
+    frontend: &Rc<Frontend>,
     request: CreateTopic,
     timeout: Duration,
 ) -> Result<TopicInfo, Failure> {
@@ -114,8 +114,8 @@ pub(super) async fn create_topic<R: Rt>(
 }
 
 /// Alters a topic through the catalog's leader.
-pub(super) async fn alter_topic<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
+pub(super) async fn alter_topic(
+    frontend: &Rc<Frontend>,
     request: AlterTopic,
     timeout: Duration,
 ) -> Result<(), Failure> {
@@ -126,8 +126,8 @@ pub(super) async fn alter_topic<R: Rt>(
 }
 
 /// Deletes a topic through the catalog's leader. If `number` is given, the topic's id must match.
-pub(super) async fn delete_topic<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
+pub(super) async fn delete_topic(
+    frontend: &Rc<Frontend>,
     name: &str,
     number: Option<u64>,
     timeout: Duration,

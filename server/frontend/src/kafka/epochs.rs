@@ -27,9 +27,9 @@ pub(super) fn to_wire(epoch: Option<i32>) -> i32 {
 }
 
 /// Handles OffsetForLeaderEpoch.
-pub(super) async fn ends<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn ends(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let mut req: OffsetForLeaderEpochRequest = decoded(request)?;

@@ -38,7 +38,7 @@ const ENCODED_PARTITION_BYTES_MIN: usize = 16;
 const MARKER_VERSION_MIN: i16 = 11;
 
 /// Estimates the memory of a request's partitions, including those of its session, in bytes.
-pub(super) fn estimate_memory<R: Rt>(conn: &Conn<R>, request: &Request) -> usize {
+pub(super) fn estimate_memory(conn: &Conn, request: &Request) -> usize {
     let kept = conn.session.borrow().as_ref().map_or(0, Session::len);
     (request.body.len() / ENCODED_PARTITION_BYTES_MIN + kept) * PARTITION_BYTES
 }
@@ -52,7 +52,7 @@ struct FetchTarget {
 }
 
 /// Returns the partitions listed in a request.
-fn request_targets<R: Rt>(frontend: &Frontend<R>, req: &FetchRequest) -> Vec<FetchTarget> {
+fn request_targets(frontend: &Frontend, req: &FetchRequest) -> Vec<FetchTarget> {
     let mut all = Vec::new();
     for topic in req.topics.iter() {
         let named = TopicRef::look_up(frontend, topic.topic);
@@ -66,7 +66,7 @@ fn request_targets<R: Rt>(frontend: &Frontend<R>, req: &FetchRequest) -> Vec<Fet
 }
 
 /// Returns the partitions of a session.
-fn session_targets<R: Rt>(frontend: &Frontend<R>, session: &Session) -> Vec<FetchTarget> {
+fn session_targets(frontend: &Frontend, session: &Session) -> Vec<FetchTarget> {
     let mut all: Vec<FetchTarget> = Vec::with_capacity(session.len());
     for (seq, topic, at) in session.partitions() {
         let same =
@@ -82,7 +82,7 @@ fn session_targets<R: Rt>(frontend: &Frontend<R>, session: &Session) -> Vec<Fetc
 
 /// Returns the topics whose ids no longer resolve as before. A topic may be recreated while a fetch
 /// waits.
-fn gone<R: Rt>(frontend: &Frontend<R>, wanted: &[FetchTarget]) -> BTreeSet<TopicKey> {
+fn gone(frontend: &Frontend, wanted: &[FetchTarget]) -> BTreeSet<TopicKey> {
     let topics = wanted.chunk_by(|a, b| a.topic.key == b.topic.key).map(|same| &same[0].topic);
     topics.filter(|topic| !topic.is_current(frontend)).map(|topic| topic.key.clone()).collect()
 }
@@ -123,8 +123,8 @@ fn read_request(
 }
 
 /// Returns the preferred read replica in the client's rack for each partition, in order.
-async fn preferred_replicas<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
+async fn preferred_replicas(
+    frontend: &Rc<Frontend>,
     rack: &str,
     wanted: &[FetchTarget],
 ) -> Vec<Option<NodeId>> {
@@ -153,9 +153,9 @@ fn number(partition: i32) -> u32 {
 }
 
 /// Handles Fetch.
-pub(super) async fn execute<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn execute(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: Request,
     request_permit: &mut RequestPermit,
 ) -> Result<Reply, WireError> {

@@ -39,25 +39,25 @@ pub(super) fn state(ours: &str) -> &'static str {
 }
 
 /// Estimates the memory of a ListGroups response, in bytes.
-pub(super) fn estimate_list_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
+pub(super) fn estimate_list_memory(frontend: &Frontend) -> usize {
     frontend.core.coordinators.groups() * frontend.core.cores() * GROUP_BYTES
 }
 
 /// Estimates the memory of a DescribeGroups response, in bytes. Any group may be the largest.
-pub(super) fn estimate_describe_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) -> usize {
+pub(super) fn estimate_describe_memory(frontend: &Frontend, request: &Request) -> usize {
     let req = decoded::<DescribeGroupsRequest>(request).map_or(0, |req| req.groups.len());
     estimate_groups_memory(frontend, req)
 }
 
 /// Estimates the memory for describing `groups` groups with their members, in bytes.
-pub(super) fn estimate_groups_memory<R: Rt>(frontend: &Frontend<R>, groups: usize) -> usize {
+pub(super) fn estimate_groups_memory(frontend: &Frontend, groups: usize) -> usize {
     groups * (GROUP_BYTES + frontend.core.coordinators.largest_group() * COMMITTED_OFFSET_BYTES)
 }
 
 /// Handles DescribeGroups.
-pub(super) async fn describe<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn describe(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
@@ -112,11 +112,7 @@ pub(super) async fn describe<R: Rt>(
     respond(request, &DescribeGroupsResponse::default().with_groups(groups))
 }
 
-async fn find<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
-    name: &str,
-) -> Result<Described, Failure> {
+async fn find(frontend: &Rc<Frontend>, conn: &Conn, name: &str) -> Result<Described, Failure> {
     let DescribeGroupReply { state, members, .. } =
         match frontend.core.described_group(name.to_owned()).await? {
             Ok(classic) => return Ok(redact(frontend, conn, classic)),
@@ -163,9 +159,9 @@ fn member(version: i16, m: DescribedMember) -> DescribedGroupMember {
 }
 
 /// Handles ListGroups for the groups that this node coordinates; clients query every node.
-pub(super) async fn list<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn list(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
@@ -209,9 +205,9 @@ pub(super) async fn list<R: Rt>(
 }
 
 /// Handles DeleteGroups: deletes empty groups and their committed offsets.
-pub(super) async fn delete<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn delete(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DeleteGroupsRequest = decoded(request)?;

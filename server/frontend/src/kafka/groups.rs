@@ -49,7 +49,7 @@ pub(super) fn owned(string: Option<&StrBytes>) -> Option<String> {
 }
 
 /// Whether a client may join a group or commit its offsets.
-pub(super) fn may_read<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, group: &str) -> bool {
+pub(super) fn may_read(frontend: &Frontend, conn: &Conn, group: &str) -> bool {
     frontend.may(conn, Operation::Read, ResourceType::Group, group)
 }
 
@@ -63,9 +63,9 @@ pub(super) fn outcome<T>(result: Result<Result<T, Refused>, Failure>) -> Result<
 }
 
 /// Handles FindCoordinator. Group ids and transactional ids map to coordinators in the same way.
-pub(super) fn find<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+pub(super) fn find(
+    frontend: &Frontend,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: FindCoordinatorRequest = decoded(request)?;
@@ -105,7 +105,7 @@ pub(super) fn find<R: Rt>(
     respond(request, &response.with_node_id(node_id).with_host(host).with_port(port))
 }
 
-fn coordinator_of<R: Rt>(frontend: &Frontend<R>, group: &str) -> Result<Broker, i16> {
+fn coordinator_of(frontend: &Frontend, group: &str) -> Result<Broker, i16> {
     let node = {
         let catalog = frontend.core.catalog.borrow();
         let topic = catalog.topic(OFFSETS).ok_or(codes::COORDINATOR_NOT_AVAILABLE)?;
@@ -124,18 +124,14 @@ fn coordinator_of<R: Rt>(frontend: &Frontend<R>, group: &str) -> Result<Broker, 
 }
 
 /// Runs [`Frontend::check_share`] and maps its error to a Kafka code.
-pub(super) async fn check_share<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
-    group: &str,
-) -> Result<(), i16> {
+pub(super) async fn check_share(frontend: &Frontend, conn: &Conn, group: &str) -> Result<(), i16> {
     outcome(frontend.check_share(conn, group).await)
 }
 
 /// Handles JoinGroup.
-pub(super) async fn join<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn join(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
     request_permit: &mut RequestPermit,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -208,9 +204,9 @@ pub(super) async fn join<R: Rt>(
 }
 
 /// Handles SyncGroup: the group leader sends the assignments and each member receives its own.
-pub(super) async fn sync<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn sync(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
     request_permit: &mut RequestPermit,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -252,9 +248,9 @@ pub(super) async fn sync<R: Rt>(
 }
 
 /// Handles Heartbeat.
-pub(super) async fn heartbeat<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn heartbeat(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: HeartbeatRequest = decoded(request)?;
@@ -273,9 +269,9 @@ pub(super) async fn heartbeat<R: Rt>(
 }
 
 /// Handles LeaveGroup for the sender or, from version 3, for the listed members.
-pub(super) async fn leave<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn leave(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let version = request.header.version;
@@ -333,6 +329,6 @@ pub(super) fn member_ref(
 }
 
 /// Where a client connects from, as Kafka's tools show it.
-pub(super) fn host<R: Rt>(conn: &Conn<R>) -> String {
+pub(super) fn host(conn: &Conn) -> String {
     format!("/{}", conn.peer.ip())
 }

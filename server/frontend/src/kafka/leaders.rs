@@ -11,13 +11,13 @@ use millpond_runtime::Rt;
 use std::collections::BTreeSet;
 
 /// Collects the leaders hinted at in one response.
-pub(super) struct Leaders<'a, R: Rt> {
-    frontend: &'a Frontend<R>,
+pub(super) struct Leaders<'a> {
+    frontend: &'a Frontend,
     named: BTreeSet<i32>,
 }
 
-impl<'a, R: Rt> Leaders<'a, R> {
-    pub(super) fn new(frontend: &'a Frontend<R>) -> Self {
+impl<'a> Leaders<'a> {
+    pub(super) fn new(frontend: &'a Frontend) -> Self {
         Self { frontend, named: BTreeSet::new() }
     }
 

@@ -18,12 +18,12 @@ const ELEMENT_BYTES: usize = 512;
 const ELEMENTS_PER_KIB: usize = 4;
 
 /// The most elements that a request to this core may have.
-fn elements_max<R: Rt>(frontend: &Frontend<R>) -> usize {
+fn elements_max(frontend: &Frontend) -> usize {
     (frontend.core.memory.plan().requests / 1024 * ELEMENTS_PER_KIB).min(guard::ELEMENTS_MAX)
 }
 
 /// Rejects a request with invalid lengths or too many elements.
-pub(super) fn check<R: Rt>(frontend: &Frontend<R>, request: &Request) -> Result<(), WireError> {
+pub(super) fn check(frontend: &Frontend, request: &Request) -> Result<(), WireError> {
     let limit = elements_max(frontend);
     let elements = guard::check(request.api.key, request.header.version, &request.body)?;
     if elements > limit {
@@ -50,7 +50,7 @@ pub(super) struct ResponseBudget {
 
 impl ResponseBudget {
     /// Creates a budget equal to the core's request memory.
-    pub(super) fn of<R: Rt>(frontend: &Frontend<R>) -> Self {
+    pub(super) fn of(frontend: &Frontend) -> Self {
         Self::new(frontend.core.memory.plan().requests)
     }
 

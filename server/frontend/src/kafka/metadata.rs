@@ -29,7 +29,7 @@ const TOPIC_BYTES: usize = 1024;
 const PARTITION_BYTES: usize = 320;
 
 /// Estimates the memory of a response from the requested topics, in bytes.
-pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) -> usize {
+pub(super) fn estimate_memory(frontend: &Frontend, request: &Request) -> usize {
     let catalog = frontend.core.catalog.borrow();
     let req = MetadataRequest::read(request.body.clone(), request.header.version)
         .ok()
@@ -47,9 +47,9 @@ pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>, request: &Request) 
 }
 
 /// Handles Metadata.
-pub(super) async fn execute<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn execute(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let (version, correlation_id) = (request.header.version, request.header.correlation_id);
@@ -129,9 +129,9 @@ pub(super) async fn execute<R: Rt>(
 }
 
 /// Adds the operations that the client may perform on each topic, if the request includes them.
-fn with_operations<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+fn with_operations(
+    frontend: &Frontend,
+    conn: &Conn,
     mut topics: Vec<Topic>,
     included: bool,
 ) -> Vec<Topic> {
@@ -146,11 +146,7 @@ fn with_operations<R: Rt>(
 
 /// The operations that the client may perform on the cluster, if the request includes them: none if
 /// it may not describe the cluster.
-pub(super) fn cluster_operations<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
-    included: bool,
-) -> i32 {
+pub(super) fn cluster_operations(frontend: &Frontend, conn: &Conn, included: bool) -> i32 {
     if !included {
         OPERATIONS_UNKNOWN
     } else if frontend.may_cluster(conn, Operation::Describe) {
@@ -161,8 +157,8 @@ pub(super) fn cluster_operations<R: Rt>(
 }
 
 /// Refreshes possibly stale leaders of the topics' partitions.
-pub(super) async fn refresh_leaders<R: Rt>(
-    frontend: &Frontend<R>,
+pub(super) async fn refresh_leaders(
+    frontend: &Frontend,
     topics: impl IntoIterator<Item = impl AsRef<str>>,
 ) {
     let replicated = |p: &Ours| p.replicas.is_some().then(|| (p.group, p.nodes()));
@@ -191,7 +187,7 @@ pub(super) fn nodes(brokers: &[BrokerId]) -> Vec<u64> {
 }
 
 /// The node that leads the catalog, as far as that is known here.
-pub(super) fn controller<R: Rt>(frontend: &Frontend<R>) -> i32 {
+pub(super) fn controller(frontend: &Frontend) -> i32 {
     broker_id(
         frontend
             .core
@@ -201,7 +197,7 @@ pub(super) fn controller<R: Rt>(frontend: &Frontend<R>) -> i32 {
     )
 }
 
-pub(super) fn brokers<R: Rt>(frontend: &Frontend<R>) -> Vec<Broker> {
+pub(super) fn brokers(frontend: &Frontend) -> Vec<Broker> {
     let core = &frontend.core;
     let catalog = core.catalog.borrow();
     let broker = |id: u64, host: &str, port: u16, rack: &str| Broker {
@@ -219,7 +215,7 @@ pub(super) fn brokers<R: Rt>(frontend: &Frontend<R>) -> Vec<Broker> {
     all.into_values().collect()
 }
 
-pub(super) async fn by_name<R: Rt>(frontend: &Rc<Frontend<R>>, name: &str, create: bool) -> Topic {
+pub(super) async fn by_name(frontend: &Rc<Frontend>, name: &str, create: bool) -> Topic {
     let core = &frontend.core;
     let known = || core.catalog.borrow().topic(name).map(|topic| describe(frontend, topic));
     if let Some(topic) = known() {
@@ -236,7 +232,7 @@ pub(super) async fn by_name<R: Rt>(frontend: &Rc<Frontend<R>>, name: &str, creat
     })
 }
 
-async fn create_named<R: Rt>(frontend: &Rc<Frontend<R>>, name: &str) -> Result<(), Failure> {
+async fn create_named(frontend: &Rc<Frontend>, name: &str) -> Result<(), Failure> {
     let request = CreateTopic {
         name: name.to_owned(),
         if_not_exists: true,
@@ -250,7 +246,7 @@ async fn create_named<R: Rt>(frontend: &Rc<Frontend<R>>, name: &str) -> Result<(
     Ok(())
 }
 
-fn by_id<R: Rt>(frontend: &Frontend<R>, id: TopicId) -> Topic {
+fn by_id(frontend: &Frontend, id: TopicId) -> Topic {
     let catalog = frontend.core.catalog.borrow();
     let found = topic_number(frontend, id).and_then(|number| catalog.topic_by_id(number));
     found.map_or_else(|| unknown_id(id), |topic| describe(frontend, topic))
@@ -275,7 +271,7 @@ pub(super) fn missing(name: &str, error_code: i16) -> Topic {
 /// reused.
 ///
 /// A recreated topic therefore gets a new id, and ids differ between clusters.
-pub(super) fn topic_id<R: Rt>(frontend: &Frontend<R>, number: u64) -> TopicId {
+pub(super) fn topic_id(frontend: &Frontend, number: u64) -> TopicId {
     let mut id = [0; 16];
     id[..8].copy_from_slice(&frontend.core.identity.cluster_id.to_be_bytes());
     id[8..].copy_from_slice(&number.to_be_bytes());
@@ -288,12 +284,12 @@ pub(super) fn uuid(id: TopicId) -> Uuid {
 }
 
 /// Returns the catalog's number for a topic id; `None` if the id is from another cluster.
-pub(super) fn topic_number<R: Rt>(frontend: &Frontend<R>, id: TopicId) -> Option<u64> {
+pub(super) fn topic_number(frontend: &Frontend, id: TopicId) -> Option<u64> {
     let number = u64::from_be_bytes(id.0[8..].try_into().expect("eight bytes"));
     Some(number).filter(|number| topic_id(frontend, *number) == id)
 }
 
-fn describe<R: Rt>(frontend: &Frontend<R>, topic: &OurTopic) -> Topic {
+fn describe(frontend: &Frontend, topic: &OurTopic) -> Topic {
     let partition = |(n, p): (usize, &Ours)| {
         let nodes: Vec<i32> = p.nodes().into_iter().map(broker_id).collect();
         let (leader, term) = frontend.core.leaders.leader_and_term(p);

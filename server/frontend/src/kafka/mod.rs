@@ -144,9 +144,9 @@ fn respond(request: &Request, body: &impl Encodable) -> Result<Vec<Bytes>, WireE
 }
 
 /// Handles the first frame in the buffer. Returns false if it is incomplete.
-pub(crate) async fn dispatch_frame<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Rc<Conn<R>>,
+pub(crate) async fn dispatch_frame(
+    frontend: &Rc<Frontend>,
+    conn: &Rc<Conn>,
     receive: &mut ReceiveBuffer,
     now: Nanos,
 ) -> Result<bool, Closed> {
@@ -193,18 +193,14 @@ pub(crate) fn request_kind(api: &Api) -> RequestKind {
 }
 
 /// Estimates the memory needed to execute a request and build its response, in bytes.
-pub(crate) fn estimate_memory<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
-    request: &Request,
-) -> usize {
+pub(crate) fn estimate_memory(frontend: &Frontend, conn: &Conn, request: &Request) -> usize {
     limits::estimate_memory(request) + apis::estimate_memory(frontend, conn, request)
 }
 
 /// Executes a request. Returns `None` if the connection must be closed.
-pub(crate) async fn execute<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(crate) async fn execute(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: Request,
     request_permit: &mut RequestPermit,
 ) -> Option<Reply> {

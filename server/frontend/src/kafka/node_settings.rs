@@ -22,7 +22,7 @@ const OF_TOPICS: [&str; 7] = [
 ];
 
 /// All settings of this node, by name.
-pub(super) fn all<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>) -> Vec<Described> {
+pub(super) fn all(frontend: &Frontend, conn: &Conn) -> Vec<Described> {
     let of_topics = SPECS.iter().filter(|spec| !OF_TOPICS.contains(&spec.name)).map(|spec| {
         let default = Some(spec.default.to_owned());
         Described::of_node(default_of(spec.name), type_of(spec), default.clone(), default)
@@ -35,7 +35,7 @@ pub(super) fn all<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>) -> Vec<Describe
 }
 
 /// Returns the settings that come from `millpond serve` options.
-fn started_with<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>) -> Vec<Described> {
+fn started_with(frontend: &Frontend, conn: &Conn) -> Vec<Described> {
     let (config, me) = (&frontend.core.config, frontend.core.identity.node_id.to_string());
     let protocol = match (config.tls, config.authenticate) {
         (false, false) => "PLAINTEXT",
@@ -91,7 +91,7 @@ fn started_with<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>) -> Vec<Described>
 }
 
 /// Returns the settings that are not configurable.
-fn fixed<R: Rt>(frontend: &Frontend<R>) -> Vec<Described> {
+fn fixed(frontend: &Frontend) -> Vec<Described> {
     let offsets = frontend.core.catalog.borrow().topic(OFFSETS).map_or((0, 0), |topic| {
         (
             topic.partitions.len(),

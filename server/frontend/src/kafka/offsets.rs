@@ -24,9 +24,9 @@ const NEWEST: i64 = -3;
 const EPOCHS_SINCE: i16 = 4;
 
 /// Handles ListOffsets. Any node serves all partitions, forwarding where needed.
-pub(super) async fn list<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn list(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let mut req: ListOffsetsRequest = decoded(request)?;

@@ -23,9 +23,9 @@ use millpond_wire::messages::{AlterTopic, Placement};
 use std::rc::Rc;
 
 /// Handles CreatePartitions, with one result per topic.
-pub(super) async fn create<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn create(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: CreatePartitionsRequest = decoded(request)?;
@@ -56,10 +56,7 @@ pub(super) async fn create<R: Rt>(
 }
 
 /// Validates one entry of the request and converts it to a topic change.
-fn change<R: Rt>(
-    frontend: &Frontend<R>,
-    topic: &CreatePartitionsTopic,
-) -> Result<AlterTopic, Refused> {
+fn change(frontend: &Frontend, topic: &CreatePartitionsTopic) -> Result<AlterTopic, Refused> {
     let have =
         frontend.core.catalog.borrow().topic(&topic.name).map(|topic| topic.partitions.len());
     let have =

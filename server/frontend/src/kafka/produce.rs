@@ -44,11 +44,7 @@ struct ResponseContext {
 
 impl ResponseContext {
     /// Encodes the response from the results of the batches, in request order.
-    fn encode<R: Rt>(
-        &self,
-        frontend: &Frontend<R>,
-        results: &[Result<Produced, NodeError>],
-    ) -> Vec<Bytes> {
+    fn encode(&self, frontend: &Frontend, results: &[Result<Produced, NodeError>]) -> Vec<Bytes> {
         let (mut results, mut leaders) = (results.iter().enumerate(), Leaders::new(frontend));
         let mut partition = |topic: &str, index: &i32| {
             let (number, result) = results.next().unzip();
@@ -108,9 +104,9 @@ fn lacks_transactional_id(req: &ProduceRequest) -> bool {
 }
 
 /// Appends the batches of a request and queues its response.
-pub(super) async fn handle<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Rc<Conn<R>>,
+pub(super) async fn handle(
+    frontend: &Rc<Frontend>,
+    conn: &Rc<Conn>,
     request: Request,
     now: Nanos,
 ) -> Result<(), Closed> {
@@ -242,10 +238,10 @@ pub(super) async fn handle<R: Rt>(
 }
 
 /// Completes a request with `acks=0`, which can report a failure only by closing the connection.
-fn finish_unacknowledged<R: Rt>(
-    conn: &Conn<R>,
+fn finish_unacknowledged(
+    conn: &Conn,
     refused: Option<i16>,
-    outcomes: Vec<Outcome<R>>,
+    outcomes: Vec<Outcome>,
     permit: Option<MemoryPermit>,
 ) -> Result<(), Closed> {
     if let Some(code) = refused {
@@ -287,15 +283,15 @@ fn is_too_new(records: Option<&Bytes>, version: i16) -> bool {
         && header().is_some_and(|header| header.compression() == Ok(Compression::Zstd))
 }
 
-async fn append<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+async fn append(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     topic: &str,
     partition: i32,
     records: Option<Bytes>,
     synced: bool,
     ended: Option<i32>,
-) -> Outcome<R> {
+) -> Outcome {
     let bad = |message: &str| {
         Outcome::Done(Err(NodeError::BatchRejected {
             reason: message.into(),

@@ -41,14 +41,14 @@ const FETCH: &str = "consumer_byte_rate";
 const QUOTA_BYTES: usize = 1024;
 
 /// Estimates the memory of a response, in bytes.
-pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
+pub(super) fn estimate_memory(frontend: &Frontend) -> usize {
     frontend.core.catalog.borrow().quotas().count() * QUOTA_BYTES
 }
 
 /// Handles DescribeClientQuotas.
-pub(super) async fn describe<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn describe(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DescribeClientQuotasRequest = decoded(request)?;
@@ -172,9 +172,9 @@ fn values(quota: Quota) -> Vec<ValueData> {
 }
 
 /// Handles AlterClientQuotas, applying entries in order with one result each.
-pub(super) async fn alter<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn alter(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: AlterClientQuotasRequest = decoded(request)?;
@@ -198,8 +198,8 @@ pub(super) async fn alter<R: Rt>(
     respond(request, &AlterClientQuotasResponse::default().with_entries(entries))
 }
 
-async fn alter_one<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
+async fn alter_one(
+    frontend: &Rc<Frontend>,
     entry: &AlterEntry,
     dry_run: bool,
 ) -> Result<(), Refused> {

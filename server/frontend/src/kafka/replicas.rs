@@ -58,7 +58,7 @@ const PARTITION_BYTES: usize = 256;
 const ELECTION_POLL: Duration = Duration::from_millis(50);
 
 /// Estimates the memory of a response that lists all partitions, in bytes.
-pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
+pub(super) fn estimate_memory(frontend: &Frontend) -> usize {
     frontend.core.catalog.borrow().partitions() * PARTITION_BYTES
 }
 
@@ -67,9 +67,9 @@ fn brokers<'a>(replicas: impl IntoIterator<Item = &'a Replica>) -> Vec<BrokerId>
 }
 
 /// Handles DescribeTopicPartitions: topics in name order, starting at the cursor.
-pub(super) async fn describe<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn describe(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DescribeTopicPartitionsRequest = decoded(request)?;
@@ -172,9 +172,9 @@ impl PartitionFilter {
 }
 
 /// Handles AlterPartitionReassignments: starts or cancels reassignments.
-pub(super) async fn reassign<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn reassign(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: AlterPartitionReassignmentsRequest = decoded(request)?;
@@ -202,8 +202,8 @@ pub(super) async fn reassign<R: Rt>(
 }
 
 /// Applies the valid reassignments of a topic as one catalog change.
-async fn reassign_topic<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
+async fn reassign_topic(
+    frontend: &Rc<Frontend>,
     topic: ReassignableTopic,
     may_grow: bool,
     timeout: Duration,
@@ -236,8 +236,8 @@ async fn reassign_topic<R: Rt>(
     ReassignableTopicResponse::default().with_name(topic.name).with_partitions(responses)
 }
 
-fn placement<R: Rt>(
-    frontend: &Frontend<R>,
+fn placement(
+    frontend: &Frontend,
     topic: &str,
     req: &ReassignablePartition,
     may_grow: bool,
@@ -277,9 +277,9 @@ fn placement<R: Rt>(
 }
 
 /// Handles ListPartitionReassignments.
-pub(super) async fn reassignments<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn reassignments(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: ListPartitionReassignmentsRequest = decoded(request)?;
@@ -333,9 +333,9 @@ fn ongoing(number: i32, replicas: &Replicas) -> OngoingPartitionReassignment {
 }
 
 /// Handles ElectLeaders by waiting for the automatic transfer to the preferred leaders.
-pub(super) async fn elect<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn elect(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     const PREFERRED: i8 = 0;
@@ -430,7 +430,7 @@ enum LeaderState {
     Leaderless,
 }
 
-fn leader_state<R: Rt>(frontend: &Frontend<R>, topic: &str, partition: i32) -> LeaderState {
+fn leader_state(frontend: &Frontend, topic: &str, partition: i32) -> LeaderState {
     let catalog = frontend.core.catalog.borrow();
     let number = usize::try_from(partition).unwrap_or(usize::MAX);
     let Some(p) = catalog.topic(topic).and_then(|topic| topic.partitions.get(number)) else {
@@ -470,9 +470,9 @@ fn elected(before: &LeaderState, after: &LeaderState, unclean: bool) -> (i16, &'
 }
 
 /// Handles DescribeLogDirs: local partition sizes and disk space.
-pub(super) async fn log_dirs<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn log_dirs(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DescribeLogDirsRequest = decoded(request)?;

@@ -72,9 +72,9 @@ macro_rules! apis {
         ];
 
         /// Runs the handler of an immediate request.
-        pub(super) async fn handle_immediate<R: Rt>(
-            $frontend: &Rc<Frontend<R>>,
-            $conn: &Rc<Conn<R>>,
+        pub(super) async fn handle_immediate(
+            $frontend: &Rc<Frontend>,
+            $conn: &Rc<Conn>,
             $request: Request,
             $now: Nanos,
         ) -> Result<(), Closed> {
@@ -85,9 +85,9 @@ macro_rules! apis {
         }
 
         /// Runs the handler of a deferred request.
-        pub(super) async fn handle_deferred<R: Rt>(
-            $frontend: &Rc<Frontend<R>>,
-            $conn: &Conn<R>,
+        pub(super) async fn handle_deferred(
+            $frontend: &Rc<Frontend>,
+            $conn: &Conn,
             $request: Request,
             $permit: &mut RequestPermit,
         ) -> Result<Reply, WireError> {
@@ -98,9 +98,9 @@ macro_rules! apis {
         }
 
         /// Evaluates the `memory` column for a deferred request.
-        pub(super) fn estimate_memory<R: Rt>(
-            $frontend: &Frontend<R>,
-            $conn: &Conn<R>,
+        pub(super) fn estimate_memory(
+            $frontend: &Frontend,
+            $conn: &Conn,
             $request: &Request,
         ) -> usize {
             match $request.api.key {

@@ -12,11 +12,10 @@ use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
 use millpond_kafka::{Request, StrBytes, WireError};
-use millpond_runtime::Rt;
 use std::rc::Rc;
 
 /// Handles SaslHandshake, which selects the mechanism.
-pub(super) fn handshake<R: Rt>(conn: &Conn<R>, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub(super) fn handshake(conn: &Conn, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let req: SaslHandshakeRequest = decoded(request)?;
     let error_code = if login::choose(conn, &req.mechanism) {
         codes::NONE
@@ -33,9 +32,9 @@ pub(super) fn handshake<R: Rt>(conn: &Conn<R>, request: &Request) -> Result<Vec<
 }
 
 /// Handles SaslAuthenticate, one step of the exchange.
-pub(super) async fn authenticate<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn authenticate(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: SaslAuthenticateRequest = decoded(request)?;

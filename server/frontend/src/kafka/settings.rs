@@ -59,7 +59,7 @@ const SUBTRACT: i8 = 3;
 /// Timeout for changing settings.
 const ALTER_MAX: Duration = Duration::from_secs(2);
 
-fn topic_settings<R: Rt>(frontend: &Frontend<R>, topic: &str) -> Result<TopicSettings, Refused> {
+fn topic_settings(frontend: &Frontend, topic: &str) -> Result<TopicSettings, Refused> {
     millpond_metadata::catalog::names::check(topic)
         .map_err(|error| of_controller(&error.failure()))?;
     let catalog = frontend.core.catalog.borrow();
@@ -77,9 +77,9 @@ pub(super) fn estimate_memory(request: &Request) -> usize {
 }
 
 /// Handles DescribeConfigs for topics and this node.
-pub(super) async fn describe<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn describe(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DescribeConfigsRequest = decoded(request)?;
@@ -132,9 +132,9 @@ pub(super) async fn describe<R: Rt>(
     respond(request, &DescribeConfigsResponse::default().with_results(results))
 }
 
-fn settings_of<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+fn settings_of(
+    frontend: &Frontend,
+    conn: &Conn,
     kind: i8,
     name: &str,
 ) -> Result<Vec<Described>, Refused> {
@@ -155,7 +155,7 @@ fn settings_of<R: Rt>(
 }
 
 /// Checks that a broker is this node.
-fn check_node<R: Rt>(frontend: &Frontend<R>, name: &str) -> Result<(), Refused> {
+fn check_node(frontend: &Frontend, name: &str) -> Result<(), Refused> {
     let me = frontend.core.identity.node_id;
     if name.parse() == Ok(me) {
         return Ok(());
@@ -176,9 +176,9 @@ pub(super) fn of_created(setting: &Setting) -> CreatableTopicConfigs {
 
 /// Returns the error code if the client is not authorized for an operation on a resource's
 /// settings.
-fn authorization_error<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+fn authorization_error(
+    frontend: &Frontend,
+    conn: &Conn,
     operation: Operation,
     kind: i8,
     name: &str,
@@ -230,9 +230,9 @@ fn config_entry(
 }
 
 /// Handles ListConfigResources: topics and brokers.
-pub(super) async fn list<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn list(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     /// Kinds of resource that Kafka knows: topics, brokers, their loggers, metrics of clients,
@@ -296,9 +296,9 @@ fn repeated<'a>(resources: impl Iterator<Item = (i8, &'a StrBytes)>) -> BTreeSet
 }
 
 /// Handles IncrementalAlterConfigs.
-pub(super) async fn alter<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn alter(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: IncrementalAlterConfigsRequest = decoded(request)?;
@@ -326,9 +326,9 @@ pub(super) async fn alter<R: Rt>(
 }
 
 /// Handles AlterConfigs: omitted settings revert to their defaults.
-pub(super) async fn alter_all<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn alter_all(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: AlterConfigsRequest = decoded(request)?;
@@ -365,9 +365,9 @@ fn named_twice() -> Refused {
     refused(codes::INVALID_REQUEST, "the request names this resource more than once")
 }
 
-async fn alter_one<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+async fn alter_one(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     (kind, name): &(i8, StrBytes),
     changes: Vec<Change>,
     dry_run: bool,
@@ -416,7 +416,7 @@ async fn alter_one<R: Rt>(
 }
 
 /// Validates a topic change against the local catalog.
-pub(super) fn check<R: Rt>(frontend: &Frontend<R>, request: &AlterTopic) -> Result<(), Refused> {
+pub(super) fn check(frontend: &Frontend, request: &AlterTopic) -> Result<(), Refused> {
     let catalog = frontend.core.catalog.borrow();
     catalog
         .plan_alter(request, catalog.log_dirs(frontend.core.identity.log_dirs))
@@ -429,11 +429,7 @@ fn find(name: &str) -> Option<&'static Spec> {
 }
 
 /// Rejects any change, because node settings are read-only at runtime.
-fn alter_node<R: Rt>(
-    frontend: &Frontend<R>,
-    name: &str,
-    changes: &[Change],
-) -> Result<(), Refused> {
+fn alter_node(frontend: &Frontend, name: &str, changes: &[Change]) -> Result<(), Refused> {
     if !name.is_empty() {
         check_node(frontend, name)?;
     }
@@ -493,9 +489,9 @@ pub(super) fn setting(name: &str, value: String) -> Result<Setting, Refused> {
     Ok(Setting { name: name.to_owned(), value, ..Setting::default() })
 }
 /// Deletes the oldest records of partitions.
-pub(super) async fn delete_records<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn delete_records(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DeleteRecordsRequest = decoded(request)?;
@@ -527,8 +523,8 @@ pub(super) async fn delete_records<R: Rt>(
 
 /// Deletes a partition's records before `offset`, or all of them for -1. Returns the new log start
 /// offset.
-async fn delete_before<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
+async fn delete_before(
+    frontend: &Rc<Frontend>,
     topic: &str,
     partition: i32,
     offset: i64,
@@ -556,9 +552,9 @@ async fn delete_before<R: Rt>(
 }
 
 /// Handles DescribeCluster, listing nodes as brokers.
-pub(super) fn cluster<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+pub(super) fn cluster(
+    frontend: &Frontend,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     const BROKERS: i8 = 1;

@@ -8,7 +8,7 @@ use kafka_protocol::messages::{
     GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse,
 };
 use millpond_kafka::{Request, WireError};
-use millpond_runtime::Rt;
+use millpond_runtime::{Rt, Runtime};
 use uuid::{Builder, Uuid};
 
 /// Interval at which clients refresh their subscription, in ms; Kafka's default.
@@ -17,8 +17,8 @@ const PUSH_INTERVAL_MS: i32 = 5 * 60 * 1000;
 const BYTES_MAX: i32 = 1024 * 1024;
 
 /// Handles GetTelemetrySubscriptions with an empty subscription.
-pub(super) fn subscriptions<R: Rt>(
-    frontend: &Frontend<R>,
+pub(super) fn subscriptions(
+    frontend: &Frontend,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: GetTelemetrySubscriptionsRequest = decoded(request)?;
@@ -34,7 +34,7 @@ pub(super) fn subscriptions<R: Rt>(
     respond(request, &response.with_telemetry_max_bytes(BYTES_MAX).with_delta_temporality(true))
 }
 
-fn new_id<R: Rt>(rt: &R) -> Uuid {
+fn new_id(rt: &Runtime) -> Uuid {
     let random = (u128::from(rt.rand()) << 64) | u128::from(rt.rand());
     Builder::from_random_bytes(random.to_be_bytes()).into_uuid()
 }

@@ -14,7 +14,7 @@ pub(super) struct TopicRef {
 }
 
 impl TopicRef {
-    pub(super) fn look_up<R: Rt>(frontend: &Frontend<R>, key: TopicKey) -> Self {
+    pub(super) fn look_up(frontend: &Frontend, key: TopicKey) -> Self {
         let name = match &key {
             TopicKey::Name(name) => Some(StrBytes::clone(name)),
             TopicKey::Id(id) => {
@@ -43,7 +43,7 @@ impl TopicRef {
     }
 
     /// Whether the reference still resolves as before; the topic may have been recreated since.
-    pub(super) fn is_current<R: Rt>(&self, frontend: &Frontend<R>) -> bool {
+    pub(super) fn is_current(&self, frontend: &Frontend) -> bool {
         match &self.key {
             TopicKey::Name(_) => true,
             TopicKey::Id(id) => name_now(frontend, *id, |name| self.known() == Some(name))
@@ -61,11 +61,7 @@ impl TopicRef {
 }
 
 /// Applies `with` to the current name of the topic with this id.
-fn name_now<R: Rt, T>(
-    frontend: &Frontend<R>,
-    id: TopicId,
-    with: impl FnOnce(&str) -> T,
-) -> Option<T> {
+fn name_now<T>(frontend: &Frontend, id: TopicId, with: impl FnOnce(&str) -> T) -> Option<T> {
     let catalog = frontend.core.catalog.borrow();
     topic_number(frontend, id)
         .and_then(|number| catalog.topic_by_id(number))

@@ -35,9 +35,9 @@ pub(super) fn estimate_memory(request: &Request) -> usize {
 }
 
 /// Creates topics.
-pub(super) async fn create<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn create(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: CreateTopicsRequest = decoded(request)?;
@@ -87,8 +87,8 @@ pub(super) fn named_twice() -> Refused {
     refused(codes::INVALID_REQUEST, "the request names this topic more than once")
 }
 
-async fn create_one<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
+async fn create_one(
+    frontend: &Rc<Frontend>,
     topic: &CreatableTopic,
     dry_run: bool,
     timeout: Duration,
@@ -162,8 +162,8 @@ fn placement(assigned: &CreatableReplicaAssignment) -> Placement {
 }
 
 /// The result for a topic that was created: its numbers and settings, if the client may see them.
-fn describe_created<R: Rt>(
-    frontend: &Frontend<R>,
+fn describe_created(
+    frontend: &Frontend,
     result: CreatableTopicResult,
     made: &TopicInfo,
     may_see: bool,
@@ -206,7 +206,7 @@ impl DeleteTarget {
         Self { name: Some(name), id: Uuid::nil() }
     }
 
-    fn by_id<R: Rt>(frontend: &Frontend<R>, id: Uuid) -> Self {
+    fn by_id(frontend: &Frontend, id: Uuid) -> Self {
         let catalog = frontend.core.catalog.borrow();
         let topic = metadata::topic_number(frontend, TopicId(id.into_bytes()))
             .and_then(|number| catalog.topic_by_id(number));
@@ -215,9 +215,9 @@ impl DeleteTarget {
 }
 
 /// Deletes topics, by their names or ids.
-pub(super) async fn delete<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn delete(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DeleteTopicsRequest = decoded(request)?;

@@ -83,7 +83,7 @@ pub(super) fn with_features<'a>(
 }
 
 /// Estimates the memory of a ListTransactions response, in bytes.
-pub(super) fn estimate_list_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
+pub(super) fn estimate_list_memory(frontend: &Frontend) -> usize {
     frontend.core.coordinators.groups() * frontend.core.cores() * TRANSACTION_BYTES
 }
 
@@ -96,9 +96,9 @@ pub(super) fn estimate_producers_memory(request: &Request) -> usize {
 }
 
 /// Handles InitProducerId for idempotent and transactional producers.
-pub(super) async fn init<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn init(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: InitProducerIdRequest = decoded(request)?;
@@ -152,7 +152,7 @@ pub(super) async fn init<R: Rt>(
 }
 
 /// Whether a client may use this transactional id.
-pub(super) fn may_write<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, id: &str) -> bool {
+pub(super) fn may_write(frontend: &Frontend, conn: &Conn, id: &str) -> bool {
     frontend.may(conn, Operation::Write, ResourceType::TransactionalId, id)
 }
 
@@ -180,9 +180,9 @@ fn code_of(
 }
 
 /// Handles AddPartitionsToTxn, adding all partitions or none.
-pub(super) async fn add_partitions<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn add_partitions(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: AddPartitionsToTxnRequest = decoded(request)?;
@@ -230,9 +230,9 @@ pub(super) async fn add_partitions<R: Rt>(
 }
 
 /// Handles AddOffsetsToTxn.
-pub(super) async fn add_offsets<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn add_offsets(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: AddOffsetsToTxnRequest = decoded(request)?;
@@ -254,9 +254,9 @@ pub(super) async fn add_offsets<R: Rt>(
 }
 
 /// Handles EndTxn and responds once all participants have ended the transaction.
-pub(super) async fn end<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn end(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: EndTxnRequest = decoded(request)?;
@@ -289,9 +289,9 @@ pub(super) async fn end<R: Rt>(
 }
 
 /// Handles TxnOffsetCommit.
-pub(super) async fn commit_offsets<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn commit_offsets(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: TxnOffsetCommitRequest = decoded(request)?;
@@ -381,9 +381,9 @@ pub(super) async fn commit_offsets<R: Rt>(
 }
 
 /// Handles DescribeProducers for partitions that this node leads.
-pub(super) async fn describe_producers<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn describe_producers(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let mut req: DescribeProducersRequest = decoded(request)?;
@@ -449,9 +449,9 @@ pub(super) async fn describe_producers<R: Rt>(
 
 /// Handles WriteTxnMarkers, which only aborts hanging transactions (`kafka-transactions abort`).
 /// Nodes send their own markers over the native protocol.
-pub(super) async fn write_markers<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn write_markers(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: WriteTxnMarkersRequest = decoded(request)?;
@@ -491,8 +491,8 @@ pub(super) async fn write_markers<R: Rt>(
 
 /// Aborts a producer's hanging transaction in one partition, provided that none has ended since the
 /// caller ran DescribeProducers.
-async fn write_marker<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
+async fn write_marker(
+    frontend: &Rc<Frontend>,
     marker: &WritableTxnMarker,
     topic: &str,
     index: i32,
@@ -540,9 +540,9 @@ async fn write_marker<R: Rt>(
 }
 
 /// Handles DescribeTransactions for ids that this node coordinates.
-pub(super) async fn describe<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn describe(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DescribeTransactionsRequest = decoded(request)?;
@@ -586,9 +586,9 @@ pub(super) async fn describe<R: Rt>(
 }
 
 /// Handles ListTransactions for ids that this node coordinates.
-pub(super) async fn list<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn list(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: ListTransactionsRequest = decoded(request)?;

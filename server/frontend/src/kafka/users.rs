@@ -37,14 +37,14 @@ const USER_BYTES: usize = 1024;
 const SALTED_BYTES_MAX: usize = 128;
 
 /// Estimates the memory of a response, in bytes.
-pub(super) fn estimate_memory<R: Rt>(frontend: &Frontend<R>) -> usize {
+pub(super) fn estimate_memory(frontend: &Frontend) -> usize {
     frontend.core.catalog.borrow().users().count() * USER_BYTES
 }
 
 /// Handles DescribeUserScramCredentials: users and their mechanisms.
-pub(super) async fn describe<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn describe(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: DescribeUserScramCredentialsRequest = decoded(request)?;
@@ -102,9 +102,9 @@ pub(super) async fn describe<R: Rt>(
 type UserChange = Result<AlterUser, (i16, &'static str)>;
 
 /// Handles AlterUserScramCredentials, one user at a time.
-pub(super) async fn alter<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn alter(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let req: AlterUserScramCredentialsRequest = decoded(request)?;

@@ -98,9 +98,9 @@ impl Claim {
 
 /// Returns a verdict for each batch of a request with a transactional id, in order. The caller
 /// rejects the batches of `denied` topics, which are not added to the transaction.
-pub(super) async fn batches<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn batches(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     transactional_id: &str,
     topics: &[(TopicRef, Table<ProducePartition>)],
     version: i16,
@@ -141,9 +141,9 @@ pub(super) async fn batches<R: Rt>(
 
 /// Has the coordinator confirm the producer and that the partitions, if any, are in its
 /// transaction. The connection caches a confirmed producer.
-async fn join<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+async fn join(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     producer: &TransactionalProducer,
     partitions: BTreeMap<&str, BTreeSet<u32>>,
     version: i16,

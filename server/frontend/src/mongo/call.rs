@@ -21,7 +21,7 @@ use millpond_node::{
     regions::REGION_PROGRESS,
 };
 use millpond_query::{Code, Error};
-use millpond_runtime::{Nanos, Rt};
+use millpond_runtime::{Nanos, Rt, Runtime};
 use millpond_shard::CommitTime;
 use std::{borrow::Cow, cell::Cell, rc::Rc};
 
@@ -62,9 +62,9 @@ impl Reply {
 }
 
 /// A command that is being executed.
-pub(super) struct Call<'a, R: Rt> {
-    pub(super) frontend: &'a Frontend<R>,
-    pub(super) conn: &'a Conn<R>,
+pub(super) struct Call<'a> {
+    pub(super) frontend: &'a Frontend,
+    pub(super) conn: &'a Conn,
     pub(super) request: &'a Request,
     pub(super) common: Common<'a>,
     pub(super) caller: Caller,
@@ -74,10 +74,10 @@ pub(super) struct Call<'a, R: Rt> {
     pub(super) has_write_errors: Cell<bool>,
 }
 
-impl<'a, R: Rt> Call<'a, R> {
+impl<'a> Call<'a> {
     pub(super) fn new(
-        frontend: &'a Frontend<R>,
-        conn: &'a Conn<R>,
+        frontend: &'a Frontend,
+        conn: &'a Conn,
         request: &'a Request,
         common: Common<'a>,
         began: Nanos,
@@ -99,11 +99,11 @@ impl<'a, R: Rt> Call<'a, R> {
         Self { caller, replicas, has_write_errors, ..*self }
     }
 
-    pub(super) fn rt(&self) -> &R {
+    pub(super) fn rt(&self) -> &Runtime {
         &self.frontend.core.rt
     }
 
-    pub(super) fn documents(&self) -> Documents<'_, R> {
+    pub(super) fn documents(&self) -> Documents<'_> {
         self.frontend.core.documents(&self.caller)
     }
 
@@ -333,8 +333,8 @@ pub(super) fn not_found(namespace: &Namespace) -> DocumentError {
 }
 
 /// Runs a job that processes `bytes` bytes: on the core if they are few, or else on the pool.
-pub(super) async fn compute<R: Rt, T: Send + 'static>(
-    rt: &R,
+pub(super) async fn compute<T: Send + 'static>(
+    rt: &Runtime,
     bytes: usize,
     job: impl FnOnce() -> T + Send + 'static,
 ) -> millpond_query::Result<T> {

@@ -33,7 +33,7 @@ const HASHED_COLLECTION_BYTES: usize = 2048;
 const CHUNKS_OUT_OF_ORDER: Code = Code(10040);
 
 /// Returns a collection that is not a view, if it exists.
-async fn stored<R: Rt>(call: &Call<'_, R>, name: &Namespace) -> Result<Option<Arc<Collection>>> {
+async fn stored(call: &Call<'_>, name: &Namespace) -> Result<Option<Arc<Collection>>> {
     let collection = call.documents().collection(name).await?;
     let is_view = collection.as_deref().is_some_and(is_view);
     ensure!(!is_view, Code::COMMAND_NOT_SUPPORTED_ON_VIEW, "{name} is a view");
@@ -50,8 +50,8 @@ fn binary_order() -> ReadOptions {
 }
 
 /// Adds a part of a document to a hash.
-async fn hash_part<R: Rt>(
-    call: &Call<'_, R>,
+async fn hash_part(
+    call: &Call<'_>,
     hash: &mut Md5,
     document: &Document,
     part: fn(&Document) -> &[u8],
@@ -66,7 +66,7 @@ async fn hash_part<R: Rt>(
 }
 
 /// Hashes the BSON of each collection in the order of `_id`, as MongoDB does.
-pub(super) async fn db_hash<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn db_hash(call: &Call<'_>) -> Result {
     let (began, named) =
         (call.rt().mono(), BTreeSet::from_iter(maintenance::db_hash(call.request)?));
     let mut collections = call.documents().collections(call.database()?).await?;
@@ -104,7 +104,7 @@ pub(super) async fn db_hash<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Hashes a file of GridFS.
-pub(super) async fn file_md5<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn file_md5(call: &Call<'_>) -> Result {
     let chunks = format!("{}.chunks", maintenance::file_md5(call.request)?);
     let namespace = Namespace::new(call.common.database, &chunks)?;
     call.authorize(&[Read], &namespace)?;
@@ -126,7 +126,7 @@ fn data_of(chunk: &Document) -> &[u8] {
     chunk.get("data").and_then(|data| data.as_binary()).unwrap_or_default()
 }
 
-pub(super) async fn data_size<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn data_size(call: &Call<'_>) -> Result {
     let DataSize { namespace, range, is_estimate } = maintenance::data_size(call.request)?;
     let (namespace, began) = (Namespace::parse(namespace)?, call.rt().mono());
     call.authorize(&[if range.is_some() { Read } else { Describe }], &namespace)?;
@@ -172,7 +172,7 @@ struct Findings {
 }
 
 /// Reads every document and index entry from the leader, which verifies the checksums of the store.
-pub(super) async fn validate<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn validate(call: &Call<'_>) -> Result {
     let (namespace, is_metadata_only) = (call.namespace()?, maintenance::validate(call.request)?);
     let collection = stored(call, &namespace).await?.ok_or_else(|| not_found(&namespace))?;
     let indexes = call.documents().indexes(&namespace).await?.unwrap_or_default();
@@ -204,8 +204,8 @@ pub(super) async fn validate<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Checks the BSON of each document and the collection's validator, and counts the documents.
-async fn check_documents<R: Rt>(
-    call: &Call<'_, R>,
+async fn check_documents(
+    call: &Call<'_>,
     namespace: &Namespace,
     options: &Document,
     found: &mut Findings,
@@ -239,8 +239,8 @@ async fn check_documents<R: Rt>(
 }
 
 /// Checks that an index leads to as many documents as the collection has.
-async fn check_index<R: Rt>(
-    call: &Call<'_, R>,
+async fn check_index(
+    call: &Call<'_>,
     namespace: &Namespace,
     name: &str,
     records: u64,

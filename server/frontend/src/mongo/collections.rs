@@ -25,7 +25,7 @@ fn kind_of(collection: &Collection) -> Kind {
     Kind::of(&options_of(collection))
 }
 
-pub(super) async fn drop_collection<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn drop_collection(call: &Call<'_>) -> Result {
     let (namespace, documents) = (call.namespace()?, call.documents());
     let uuid = collection::drop(call.request)?;
     check_not_internal(&namespace)?;
@@ -49,7 +49,7 @@ pub(super) async fn drop_collection<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Drops `system.views`, which stands for all views of its database.
-async fn drop_views<R: Rt>(call: &Call<'_, R>, namespace: &Namespace) -> Result {
+async fn drop_views(call: &Call<'_>, namespace: &Namespace) -> Result {
     let mut views = call.documents().collections(namespace.database()).await?;
     views.retain(|collection| kind_of(collection) == Kind::View);
     for view in &views {
@@ -64,7 +64,7 @@ async fn drop_views<R: Rt>(call: &Call<'_, R>, namespace: &Namespace) -> Result 
 }
 
 /// Flushes the collection's stores on this node. Their compactions free space later, by themselves.
-pub(super) async fn compact<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn compact(call: &Call<'_>) -> Result {
     let (namespace, is_dry_run) = (call.existing()?, collection::compact(call.request)?);
     call.authorize(&[Alter], &namespace)?;
     let found = call.documents().collection(&namespace).await?;
@@ -78,7 +78,7 @@ pub(super) async fn compact<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(doc! {"bytesFreed": 0}.into())
 }
 
-pub(super) async fn drop_database<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn drop_database(call: &Call<'_>) -> Result {
     let (database, documents) = (call.database()?, call.documents());
     collection::drop_database(call.request)?;
     let is_internal = ["admin", "config"].contains(&database);
@@ -95,7 +95,7 @@ pub(super) async fn drop_database<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(Reply::default())
 }
 
-pub(super) async fn rename<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn rename(call: &Call<'_>) -> Result {
     let rename = collection::rename(call.request)?;
     let (from, to) = (renamed(rename.from)?, renamed(rename.to)?);
     // Without `Read`, a client could move a collection to a name that it may read.

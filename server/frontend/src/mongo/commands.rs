@@ -15,7 +15,6 @@ use millpond_mongo::Trait::{
     self, Admin, Ends, Reads, Retryable, Snapshot, Stable, Transactional, Writes,
 };
 use millpond_query::Error;
-use millpond_runtime::Rt;
 use millpond_telemetry::{activity::Class, metrics::RequestKind};
 use std::pin::Pin;
 
@@ -58,9 +57,9 @@ macro_rules! commands {
 
         impl Row {
             /// Runs the handler.
-            pub(super) fn handle<'a, R: Rt>(
+            pub(super) fn handle<'a>(
                 &self,
-                call: &'a Call<'a, R>,
+                call: &'a Call<'a>,
             ) -> Pin<Box<dyn Future<Output = Result> + 'a>> {
                 match self.id { $(Id::$name => Box::pin($handler(call))),+ }
             }
@@ -263,7 +262,7 @@ impl Row {
     }
 }
 
-async fn list_commands<R: Rt>(_: &Call<'_, R>) -> Result {
+async fn list_commands(_: &Call<'_>) -> Result {
     let describe = |row: &Row| {
         doc! {
             "requiresAuth": row.right != Anonymous,

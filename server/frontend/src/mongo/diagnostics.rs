@@ -6,25 +6,25 @@ use millpond_bson::doc;
 use millpond_mongo::{command::diagnostic, reply::describe};
 use millpond_runtime::Rt;
 
-pub(super) async fn ping<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn ping(call: &Call<'_>) -> Result {
     diagnostic::no_arguments(call.request)?;
     Ok(Reply::default())
 }
 
-pub(super) async fn build_info<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn build_info(call: &Call<'_>) -> Result {
     diagnostic::no_arguments(call.request)?;
     Ok(describe::build(call.frontend.frame_bytes_max).into())
 }
 
-pub(super) async fn client_address<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn client_address(call: &Call<'_>) -> Result {
     Ok(doc! {"you": call.conn.peer.to_string()}.into())
 }
 
-pub(super) async fn is_router<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn is_router(call: &Call<'_>) -> Result {
     Ok(doc! {"isdbgrid": 1, "hostname": call.frontend.core.config.advertise.as_str()}.into())
 }
 
-pub(super) async fn default_concerns<R: Rt>(_: &Call<'_, R>) -> Result {
+pub(super) async fn default_concerns(_: &Call<'_>) -> Result {
     Ok(Reply::from(doc! {
         "defaultReadConcern": {"level": "majority"},
         "defaultWriteConcern": {"w": "majority", "j": true, "wtimeout": 0},
@@ -34,7 +34,7 @@ pub(super) async fn default_concerns<R: Rt>(_: &Call<'_, R>) -> Result {
 }
 
 /// Reports the settings that have an equivalent in MongoDB.
-pub(super) async fn options<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn options(call: &Call<'_>) -> Result {
     diagnostic::no_arguments(call.request)?;
     let config = &call.frontend.core.config;
     let authorization = if config.authenticate { "enabled" } else { "disabled" };

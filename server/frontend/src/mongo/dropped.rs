@@ -15,9 +15,8 @@ use millpond_metadata::{
 use millpond_mongo::{command::collection, ensure};
 use millpond_node::documents::Dropped;
 use millpond_query::Code;
-use millpond_runtime::Rt;
 
-pub(super) async fn list<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn list(call: &Call<'_>) -> Result {
     collection::list_dropped(call.request)?;
     let (database, mut all) = (call.database()?, call.documents().dropped().await?);
     all.retain(|it| {
@@ -34,7 +33,7 @@ pub(super) async fn list<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(doc! {"collections": Vec::from_iter(all.iter().map(describe))}.into())
 }
 
-pub(super) async fn undrop<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn undrop(call: &Call<'_>) -> Result {
     let (namespace, undrop) = (call.namespace()?, collection::undrop(call.request)?);
     let to = undrop.to.map_or(Ok(namespace.clone()), Namespace::parse)?;
     call.authorize(&[Create, Write], &to)?;
@@ -45,7 +44,7 @@ pub(super) async fn undrop<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(doc! {"ns": to.as_str(), "droppedAt": Value::DateTime(newest.dropped_ms)}.into())
 }
 
-pub(super) async fn purge<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn purge(call: &Call<'_>) -> Result {
     let purge = collection::purge(call.request)?;
     let all = find(call, &call.namespace()?, purge.id).await?;
     if !purge.force {
@@ -56,11 +55,7 @@ pub(super) async fn purge<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Returns the dropped collections that had a name, the oldest first. There is at least one.
-async fn find<R: Rt>(
-    call: &Call<'_, R>,
-    name: &Namespace,
-    id: Option<u64>,
-) -> Result<Vec<Dropped>> {
+async fn find(call: &Call<'_>, name: &Namespace, id: Option<u64>) -> Result<Vec<Dropped>> {
     let mut all = call.documents().dropped().await?;
     all.retain(|it| it.namespace == *name && id.is_none_or(|id| id == it.id()));
     ensure!(

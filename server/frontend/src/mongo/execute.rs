@@ -35,9 +35,9 @@ pub(crate) struct Executed {
 ///
 /// `Request::from(document)` makes the argument from a command that has its `$db`. The future may
 /// be dropped; a write may then still take effect.
-pub(crate) async fn execute<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+pub(crate) async fn execute(
+    frontend: &Frontend,
+    conn: &Conn,
     request: &Request,
     began: Nanos,
 ) -> Executed {
@@ -73,14 +73,14 @@ pub(crate) async fn execute<R: Rt>(
 }
 
 /// Returns the reply to a message that holds no known command.
-pub(super) fn refuse<R: Rt>(frontend: &Frontend<R>, error: Error) -> Executed {
+pub(super) fn refuse(frontend: &Frontend, error: Error) -> Executed {
     seal(frontend, commands::UNKNOWN, Envelope::default(), Err(error.into()))
 }
 
 /// Checks the login, and reads the common arguments.
-fn admit<'a, R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+fn admit<'a>(
+    frontend: &Frontend,
+    conn: &Conn,
     row: &Row,
     request: &'a Request,
 ) -> Result<Common<'a>> {
@@ -98,7 +98,7 @@ fn admit<'a, R: Rt>(
     Ok(common)
 }
 
-async fn run<R: Rt>(call: &Call<'_, R>, row: &Row, envelope: &mut Envelope) -> Result {
+async fn run(call: &Call<'_>, row: &Row, envelope: &mut Envelope) -> Result {
     let core = &call.frontend.core;
     envelope.is_retryable_write = call.common.txn_number.is_some() || row.has(Trait::Ends);
     envelope.is_in_transaction = call.common.transaction.is_some();
@@ -132,7 +132,7 @@ async fn run<R: Rt>(call: &Call<'_, R>, row: &Row, envelope: &mut Envelope) -> R
     Ok(reply)
 }
 
-fn authorize<R: Rt>(call: &Call<'_, R>, right: Right) -> Result<()> {
+fn authorize(call: &Call<'_>, right: Right) -> Result<()> {
     match right {
         _ if !call.frontend.core.config.security.authorize => {}
         Right::Anonymous | Right::User | Right::InHandler => {}
@@ -142,8 +142,8 @@ fn authorize<R: Rt>(call: &Call<'_, R>, right: Right) -> Result<()> {
     Ok(())
 }
 
-fn seal<R: Rt>(
-    frontend: &Frontend<R>,
+fn seal(
+    frontend: &Frontend,
     kind: RequestKind,
     mut envelope: Envelope,
     result: Result,

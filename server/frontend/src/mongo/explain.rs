@@ -27,8 +27,8 @@ pub(super) enum Consumer {
 }
 
 /// Describes the plan of a query and, if it is to `execute`, its statistics. Nothing is written.
-pub(super) async fn describe<R: Rt>(
-    call: &Call<'_, R>,
+pub(super) async fn describe(
+    call: &Call<'_>,
     request: &Request,
     query: Query,
     consumer: Consumer,
@@ -72,11 +72,7 @@ pub(super) async fn describe<R: Rt>(
 }
 
 /// Returns the key of a query in the plan cache, and whether an index filter restricts the query.
-async fn shape_fields<R: Rt>(
-    call: &Call<'_, R>,
-    request: &Request,
-    find: Find,
-) -> Result<Document> {
+async fn shape_fields(call: &Call<'_>, request: &Request, find: Find) -> Result<Document> {
     let Ok(collection) = request.collection() else { return Ok(Document::new()) };
     let namespace = Namespace::new(call.common.database, collection)?;
     let collation = request.body().get("collation").and_then(ValueRef::as_document);

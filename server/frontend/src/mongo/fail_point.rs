@@ -15,7 +15,7 @@ fn fail_point() -> MutexGuard<'static, Option<FailPoint>> {
     FAIL_POINT.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(super) async fn configure<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn configure(call: &Call<'_>) -> Result {
     ensure!(
         call.frontend.core.config.mongo.test_commands,
         Code::COMMAND_NOT_FOUND,
@@ -26,11 +26,7 @@ pub(super) async fn configure<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Applies the fail point to a command that has these names. Fails if it must not execute.
-pub(super) async fn inject<R: Rt>(
-    call: &Call<'_, R>,
-    names: &[&str],
-    envelope: &mut Envelope,
-) -> Result<()> {
+pub(super) async fn inject(call: &Call<'_>, names: &[&str], envelope: &mut Envelope) -> Result<()> {
     let fault = fail_point().as_mut().and_then(|point| point.trigger(names, &call.conn.client()));
     let Some(fault) = fault else { return Ok(()) };
     if let Some(delay) = fault.delay_ms.map(Duration::from_millis) {

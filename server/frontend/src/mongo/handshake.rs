@@ -12,7 +12,7 @@ use millpond_mongo::{
 use millpond_query::{Code, Error};
 use millpond_runtime::Rt;
 
-pub(super) async fn hello<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn hello(call: &Call<'_>) -> Result {
     let Call { frontend, conn, .. } = call;
     let hello = connection::hello(call.request)?;
     conn.heartbeat.set(call.rt().mono().max(1));
@@ -28,11 +28,11 @@ pub(super) async fn hello<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(reply.into())
 }
 
-pub(super) async fn sasl_start<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn sasl_start(call: &Call<'_>) -> Result {
     Ok(start(call, call.request).await?.into())
 }
 
-async fn start<R: Rt>(call: &Call<'_, R>, request: &Request) -> Result<Document> {
+async fn start(call: &Call<'_>, request: &Request) -> Result<Document> {
     let start = connection::sasl_start(request)?;
     ensure!(
         login::choose(call.conn, start.mechanism),
@@ -45,7 +45,7 @@ async fn start<R: Rt>(call: &Call<'_, R>, request: &Request) -> Result<Document>
     advance(call, start.payload).await
 }
 
-pub(super) async fn sasl_continue<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn sasl_continue(call: &Call<'_>) -> Result {
     let payload = connection::sasl_continue(call.request)?;
     if !is_done(call) {
         return Ok(advance(call, payload).await?.into());
@@ -56,13 +56,13 @@ pub(super) async fn sasl_continue<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Processes a SASL message. After a failure the connection cannot authenticate any more.
-async fn advance<R: Rt>(call: &Call<'_, R>, payload: &[u8]) -> Result<Document> {
+async fn advance(call: &Call<'_>, payload: &[u8]) -> Result<Document> {
     let response = login::advance(call.frontend, call.conn, payload).await;
     let response = response.map_err(|_| authentication_failed())?;
     Ok(sasl_reply(is_done(call) && !call.conn.sasl_empty_round.get(), response))
 }
 
-fn is_done<R: Rt>(call: &Call<'_, R>) -> bool {
+fn is_done(call: &Call<'_>) -> bool {
     matches!(*call.conn.login.borrow(), Login::Done)
 }
 
@@ -75,7 +75,7 @@ fn authentication_failed() -> Error {
 }
 
 /// Confirms the user of a client certificate, whom the TLS handshake has authenticated.
-pub(super) async fn authenticate<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn authenticate(call: &Call<'_>) -> Result {
     let expected = connection::authenticate(call.request)?;
     let rules = &call.frontend.core.config.security.principals;
     let is_expected = |user: &String| {
@@ -85,7 +85,7 @@ pub(super) async fn authenticate<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(doc! {"dbname": "$external", "user": user}.into())
 }
 
-pub(super) async fn logout<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn logout(call: &Call<'_>) -> Result {
     if is_done(call) {
         call.conn.login.replace(Login::Initial);
         call.conn.principal.replace(ANONYMOUS.into());

@@ -39,12 +39,12 @@ fn mebibytes(path: &str, prefix: &str) -> Option<i64> {
     Some(line(path, prefix)?.strip_suffix(" kB")?.parse::<i64>().ok()? >> 10)
 }
 
-async fn read<R: Rt, T: Send + 'static>(call: &Call<'_, R>, job: fn() -> T) -> Result<T> {
+async fn read<T: Send + 'static>(call: &Call<'_>, job: fn() -> T) -> Result<T> {
     let done = call.rt().offload("read the state of the machine", job).await;
     Ok(done.map_err(|error| Error::new(Code::INTERNAL_ERROR, error.to_string()))?)
 }
 
-pub(super) async fn host_info<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn host_info(call: &Call<'_>) -> Result {
     diagnostic::no_arguments(call.request)?;
     let (core, [machine, os, extra]) = (&call.frontend.core, read(call, || &*MACHINE).await?);
     let mut system = DocumentBuilder::new();
@@ -56,7 +56,7 @@ pub(super) async fn host_info<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Returns the section `mem` of `serverStatus`.
-pub(super) async fn process_memory<R: Rt>(call: &Call<'_, R>) -> Result<Document> {
+pub(super) async fn process_memory(call: &Call<'_>) -> Result<Document> {
     let job = || {
         let mut memory = DocumentBuilder::new();
         memory.append("bits", usize::BITS as i32);

@@ -14,7 +14,7 @@ use millpond_node::documents::{DocumentError, options_of};
 use millpond_query::{Error, index::Index};
 use millpond_runtime::Rt;
 
-pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn create(call: &Call<'_>) -> Result {
     let (namespace, specs) = (call.namespace()?, call.parse(index::create_indexes).await?);
     check_writable(&namespace)?;
     let documents = call.documents();
@@ -39,7 +39,7 @@ pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(reply.into())
 }
 
-pub(super) async fn drop<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn drop(call: &Call<'_>) -> Result {
     let (namespace, selectors) = (call.namespace()?, index::drop_indexes(call.request)?);
     let indexes = all_of(call, &namespace).await?;
     let names = index::names_to_drop(selectors.as_deref(), &indexes)?;
@@ -48,7 +48,7 @@ pub(super) async fn drop<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(doc! {"nIndexesWas": count(indexes.len() as u64)}.into())
 }
 
-pub(super) async fn list<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn list(call: &Call<'_>) -> Result {
     let (namespace, listing) = (call.namespace()?, index::list_indexes(call.request)?);
     let mut specs = specs_of(call, &namespace).await?;
     let collection = call.documents().collection(&namespace).await?;
@@ -65,8 +65,8 @@ pub(super) async fn list<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Executes the `index` of a `collMod`, and returns the fields of its reply.
-pub(super) async fn modify<R: Rt>(
-    call: &Call<'_, R>,
+pub(super) async fn modify(
+    call: &Call<'_>,
     namespace: &Namespace,
     spec: DocumentRef<'_>,
     is_dry_run: bool,
@@ -82,7 +82,7 @@ pub(super) async fn modify<R: Rt>(
 }
 
 /// Returns the specifications of a collection's indexes, with that on `_id` first.
-async fn specs_of<R: Rt>(call: &Call<'_, R>, namespace: &Namespace) -> Result<Vec<Document>> {
+async fn specs_of(call: &Call<'_>, namespace: &Namespace) -> Result<Vec<Document>> {
     let documents = call.documents();
     let collection = documents.collection(namespace).await?.ok_or_else(|| not_found(namespace))?;
     if Kind::of(&options_of(&collection)) == Kind::View {
@@ -94,14 +94,14 @@ async fn specs_of<R: Rt>(call: &Call<'_, R>, namespace: &Namespace) -> Result<Ve
 }
 
 /// Returns the indexes of a collection. That on `_id` has only its name and its key.
-async fn all_of<R: Rt>(call: &Call<'_, R>, namespace: &Namespace) -> Result<Vec<Index>> {
+async fn all_of(call: &Call<'_>, namespace: &Namespace) -> Result<Vec<Index>> {
     let mut specs = specs_of(call, namespace).await?;
     specs[0] = describe::id_index(&Document::new());
     parse_all(call, specs, None).await
 }
 
-async fn parse_all<R: Rt>(
-    call: &Call<'_, R>,
+async fn parse_all(
+    call: &Call<'_>,
     specs: Vec<Document>,
     collation: Option<Document>,
 ) -> Result<Vec<Index>> {

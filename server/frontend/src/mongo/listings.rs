@@ -25,7 +25,7 @@ const ADMIN: &str = "admin";
 /// Memory of one database while `listDatabases` executes, in bytes.
 const DATABASE_BYTES: usize = 256;
 
-async fn visible<R: Rt>(call: &Call<'_, R>, database: &str) -> Result<Vec<Arc<Collection>>> {
+async fn visible(call: &Call<'_>, database: &str) -> Result<Vec<Arc<Collection>>> {
     let mut visible = Vec::new();
     for collection in call.documents().collections(database).await? {
         if call.may(Describe, &collection.namespace) {
@@ -40,7 +40,7 @@ fn is_view(collection: &Collection) -> bool {
     Kind::of(&options_of(collection)) == Kind::View
 }
 
-async fn totals<R: Rt>(call: &Call<'_, R>, collections: &[Arc<Collection>]) -> Result<Totals> {
+async fn totals(call: &Call<'_>, collections: &[Arc<Collection>]) -> Result<Totals> {
     let mut sum = Totals::default();
     for collection in collections.iter().filter(|collection| !is_view(collection)) {
         let totals = call.documents().totals(&collection.namespace).await?.unwrap_or_default();
@@ -51,7 +51,7 @@ async fn totals<R: Rt>(call: &Call<'_, R>, collections: &[Arc<Collection>]) -> R
     Ok(sum)
 }
 
-pub(super) async fn collections<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn collections(call: &Call<'_>) -> Result {
     let listing = collection::list_collections(call.request)?;
     let (collections, name_only) = (visible(call, call.database()?).await?, listing.name_only);
     let bytes = collections.capacity() * size_of::<Arc<Collection>>();
@@ -73,7 +73,7 @@ pub(super) async fn collections<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Returns the input of `$listClusterCatalog`, which covers all databases if it runs on `admin`.
-pub(super) async fn cluster_catalog<R: Rt>(call: &Call<'_, R>, lists_shards: bool) -> Result<List> {
+pub(super) async fn cluster_catalog(call: &Call<'_>, lists_shards: bool) -> Result<List> {
     let is_local = !call.common.read_concern.has_level;
     ensure!(is_local, Code::INVALID_OPTIONS, "$listClusterCatalog needs the read concern local");
     let databases = match call.database()? {
@@ -102,14 +102,14 @@ pub(super) async fn cluster_catalog<R: Rt>(call: &Call<'_, R>, lists_shards: boo
 }
 
 /// Returns the nodes that hold a collection, by their names in `listShards`.
-fn nodes_of<R: Rt>(call: &Call<'_, R>, namespace: &Namespace) -> Array {
+fn nodes_of(call: &Call<'_>, namespace: &Namespace) -> Array {
     let catalog = call.frontend.core.catalog.borrow();
     let shards = catalog.collection(namespace).into_iter().flat_map(|topic| &topic.partitions);
     let nodes = BTreeSet::from_iter(shards.flat_map(|shard| shard.nodes()));
     nodes.iter().map(|id| format!("node{id}")).collect()
 }
 
-pub(super) async fn databases<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn databases(call: &Call<'_>) -> Result {
     let (core, listing) = (&call.frontend.core, collection::list_databases(call.request)?);
     let context = Context::new(core.rt.wall_ms(), core.cluster_time().into(), core.rt.rand());
     let (evaluator, spec) = (core.evaluator(), listing.filter);
@@ -149,11 +149,7 @@ pub(super) async fn databases<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Returns the entry of a database, unless the client may see none of its collections.
-async fn database_entry<R: Rt>(
-    call: &Call<'_, R>,
-    name: &str,
-    name_only: bool,
-) -> Result<Option<Document>> {
+async fn database_entry(call: &Call<'_>, name: &str, name_only: bool) -> Result<Option<Document>> {
     let collections = visible(call, name).await?;
     if collections.is_empty() && !(name == ADMIN && call.may(Describe, &Namespace::new(name, "_")?))
     {
@@ -166,7 +162,7 @@ async fn database_entry<R: Rt>(
     Ok(Some(doc! {"name": name, "sizeOnDisk": bytes, "empty": collections.is_empty()}))
 }
 
-pub(super) async fn database_stats<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn database_stats(call: &Call<'_>) -> Result {
     let (name, scale) = (call.database()?, diagnostic::scale(call.request)?);
     let collections = visible(call, name).await?;
     let views = collections.iter().filter(|collection| is_view(collection)).count();
@@ -174,7 +170,7 @@ pub(super) async fn database_stats<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(describe::database(name, collections.len() - views, views, totals, scale).into())
 }
 
-pub(super) async fn collection_stats<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn collection_stats(call: &Call<'_>) -> Result {
     let (namespace, scale) = (call.namespace()?, diagnostic::scale(call.request)?);
     let totals = call.documents().totals(&namespace).await?;
     let totals = totals.ok_or_else(|| not_found(&namespace))?;

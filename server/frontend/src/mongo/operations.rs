@@ -75,7 +75,7 @@ pub(super) fn target_of(command: &Document) -> Option<(&str, &str)> {
     Some((command.get("$db")?.as_str()?, collection.as_str()?))
 }
 
-pub(super) async fn current_op<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn current_op(call: &Call<'_>) -> Result {
     let request = operation::current_op(call.request)?;
     let wanted = CurrentOp {
         all_users: !request.is_own_only,
@@ -88,7 +88,7 @@ pub(super) async fn current_op<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Returns the input of `$currentOp`.
-pub(super) async fn list<R: Rt>(call: &Call<'_, R>, wanted: &CurrentOp) -> Result<List> {
+pub(super) async fn list(call: &Call<'_>, wanted: &CurrentOp) -> Result<List> {
     if wanted.all_users {
         call.authorize_cluster(Describe)?;
     }
@@ -115,8 +115,8 @@ pub(super) async fn list<R: Rt>(call: &Call<'_, R>, wanted: &CurrentOp) -> Resul
 }
 
 /// Copies the connections of a core, the active ones first.
-async fn connections<R: Rt>(
-    core: Rc<Core<R>>,
+async fn connections(
+    core: Rc<Core>,
     only_user: Option<String>,
     lists_idle: bool,
 ) -> Vec<Connection> {
@@ -158,7 +158,7 @@ pub(super) fn shorten(command: &Document) -> Document {
     short.finish()
 }
 
-fn describe_connection<R: Rt>(call: &Call<'_, R>, connection: Connection) -> Document {
+fn describe_connection(call: &Call<'_>, connection: Connection) -> Document {
     let Connection { id, peer, user, application, operation, running_ns } = connection;
     let mut entry = DocumentBuilder::new();
     entry.append("type", "op").append("host", call.host()).append("desc", format!("conn{id}"));
@@ -193,7 +193,7 @@ fn operation_name(class: Class) -> &'static str {
     }
 }
 
-fn describe_cursor<R: Rt>(call: &Call<'_, R>, cursor: IdleCursor) -> Document {
+fn describe_cursor(call: &Call<'_>, cursor: IdleCursor) -> Document {
     let IdleCursor { id, user, session, namespace, idle_ns } = cursor;
     let mut entry = DocumentBuilder::new();
     entry.append("type", "idleCursor").append("host", call.host()).append("ns", namespace);
@@ -202,7 +202,7 @@ fn describe_cursor<R: Rt>(call: &Call<'_, R>, cursor: IdleCursor) -> Document {
     entry.finish()
 }
 
-fn effective_users<R: Rt>(call: &Call<'_, R>, principal: &str) -> Option<[Document; 1]> {
+fn effective_users(call: &Call<'_>, principal: &str) -> Option<[Document; 1]> {
     let (name, catalog) = (principal.strip_prefix("User:")?, call.frontend.core.catalog.borrow());
     let account = catalog.account(name).unwrap_or_default();
     (principal != crate::conn::ANONYMOUS).then(|| [doc! {"user": name, "db": &account.database}])
@@ -212,12 +212,12 @@ fn session_id(id: [u8; 16], principal: &str) -> Document {
     doc! {"id": Value::uuid(id), "uid": Value::binary(0, security::digest(principal))}
 }
 
-fn time_ago<R: Rt>(call: &Call<'_, R>, ns: Nanos) -> Value {
+fn time_ago(call: &Call<'_>, ns: Nanos) -> Value {
     Value::DateTime(call.rt().wall_ms() - (ns / 1_000_000) as i64)
 }
 
 /// Interrupts a command of this node. A write that is interrupted may still take effect.
-pub(super) async fn kill<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn kill(call: &Call<'_>) -> Result {
     let (core, id) = (&call.frontend.core, OperationId(operation::kill_op(call.request)?));
     let only_user =
         call.authorize_cluster(AlterConfigs).err().map(|_| call.caller.user.to_string());
@@ -237,7 +237,7 @@ pub(super) async fn kill<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Returns the input of `$listLocalSessions`.
-pub(super) async fn sessions<R: Rt>(call: &Call<'_, R>, of: &ListLocalSessions) -> Result<List> {
+pub(super) async fn sessions(call: &Call<'_>, of: &ListLocalSessions) -> Result<List> {
     let mut users: Vec<_> = of.users.iter().map(|user| format!("User:{}", user.name)).collect();
     if users.is_empty() {
         users.push(call.caller.user.to_string());

@@ -17,7 +17,7 @@ use millpond_runtime::Rt;
 /// Attempts of a `collMod` whose collection other commands keep changing.
 const ATTEMPTS_MAX: usize = 16;
 
-pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn create(call: &Call<'_>) -> Result {
     let namespace = call.namespace()?;
     let options = create::create(call.request, call.rt().wall_ms())?;
     check_writable(&namespace)?;
@@ -36,8 +36,8 @@ pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Creates the index that a new collection with these options begins with, if any.
-pub(super) async fn create_default_index<R: Rt>(
-    call: &Call<'_, R>,
+pub(super) async fn create_default_index(
+    call: &Call<'_>,
     namespace: &Namespace,
     options: &Document,
 ) -> Result<()> {
@@ -51,7 +51,7 @@ pub(super) async fn create_default_index<R: Rt>(
     Ok(())
 }
 
-pub(super) async fn coll_mod<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn coll_mod(call: &Call<'_>) -> Result {
     let (namespace, documents) = (call.namespace()?, call.documents());
     let change = coll_mod::coll_mod(call.request, call.rt().wall_ms())?;
     let mut reply = None;
@@ -75,7 +75,7 @@ pub(super) async fn coll_mod<R: Rt>(call: &Call<'_, R>) -> Result {
     Err(Error::new(Code::CONFLICTING_OPERATION_IN_PROGRESS, message).into())
 }
 
-pub(super) async fn convert_to_capped<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn convert_to_capped(call: &Call<'_>) -> Result {
     let (namespace, cap) = (call.existing()?, collection::convert_to_capped(call.request)?);
     call.authorize(&[Read, Write, Create, Delete], &namespace)?;
     check_writable(&namespace)?;
@@ -83,7 +83,7 @@ pub(super) async fn convert_to_capped<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(Reply::default())
 }
 
-pub(super) async fn clone_as_capped<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn clone_as_capped(call: &Call<'_>) -> Result {
     let (to, cap) = collection::clone_as_capped(call.request)?;
     let (from, to) = (call.namespace()?, Namespace::new(call.common.database, to)?);
     call.authorize(&[Create, Write], &to)?;

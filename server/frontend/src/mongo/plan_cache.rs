@@ -15,18 +15,17 @@ use millpond_query::{
     Error,
     plan::{IndexFilter, shape_of},
 };
-use millpond_runtime::Rt;
 use millpond_shard::indexes::IndexCommand;
 
-pub(super) async fn clear<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn clear(call: &Call<'_>) -> Result {
     clear_with(call, IndexCommand::ClearPlans).await
 }
 
-pub(super) async fn clear_filters<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn clear_filters(call: &Call<'_>) -> Result {
     clear_with(call, IndexCommand::ClearFilters).await
 }
 
-pub(super) async fn set_filter<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn set_filter(call: &Call<'_>) -> Result {
     let namespace = call.namespace()?;
     let options = options(call, &namespace).await?;
     let options = options.ok_or_else(|| Error::bad_value("the collection does not exist"))?;
@@ -36,7 +35,7 @@ pub(super) async fn set_filter<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(Document::new().into())
 }
 
-pub(super) async fn list_filters<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn list_filters(call: &Call<'_>) -> Result {
     let namespace = call.namespace()?;
     options(call, &namespace).await?;
     let filters = call.documents().command_planners(&namespace, IndexCommand::List).await?;
@@ -46,8 +45,8 @@ pub(super) async fn list_filters<R: Rt>(call: &Call<'_, R>) -> Result {
 
 /// Returns the shape of a query, and whether an index filter applies to it. Returns `None` if the
 /// query reads no collection, or if its shape depends on variables.
-pub(super) async fn describe<R: Rt>(
-    call: &Call<'_, R>,
+pub(super) async fn describe(
+    call: &Call<'_>,
     namespace: &Namespace,
     example: Example,
 ) -> Result<Option<(u64, bool)>> {
@@ -57,7 +56,7 @@ pub(super) async fn describe<R: Rt>(
     Ok(Some((shape, filters.iter().any(|filter| filter.shape == shape))))
 }
 
-async fn clear_with<R: Rt>(call: &Call<'_, R>, command: fn(Option<u64>) -> IndexCommand) -> Result {
+async fn clear_with(call: &Call<'_>, command: fn(Option<u64>) -> IndexCommand) -> Result {
     let namespace = call.namespace()?;
     if let Some(options) = options(call, &namespace).await? {
         let shape = match call.parse(plan_cache::example).await? {
@@ -70,7 +69,7 @@ async fn clear_with<R: Rt>(call: &Call<'_, R>, command: fn(Option<u64>) -> Index
 }
 
 /// Returns the options of a collection, if it exists. Fails for a view or a time series.
-async fn options<R: Rt>(call: &Call<'_, R>, namespace: &Namespace) -> Result<Option<Document>> {
+async fn options(call: &Call<'_>, namespace: &Namespace) -> Result<Option<Document>> {
     let options = call.documents().collection(namespace).await?.as_deref().map(options_of);
     match options.as_ref().map(Kind::of) {
         Some(Kind::View | Kind::TimeSeries) => Err(DocumentError::of_view(namespace)),
@@ -78,7 +77,7 @@ async fn options<R: Rt>(call: &Call<'_, R>, namespace: &Namespace) -> Result<Opt
     }
 }
 
-async fn shape<R: Rt>(call: &Call<'_, R>, example: Example, options: &Document) -> Result<u64> {
+async fn shape(call: &Call<'_>, example: Example, options: &Document) -> Result<u64> {
     let collation = example.collation.or_else(|| collation_of(options));
     // Even a short filter may have a pattern that takes long to compile.
     Ok(compute(call.rt(), usize::MAX, move || shape_of(&example.find, collation.as_ref()))

@@ -10,9 +10,8 @@ use millpond_metadata::security::acl::{
 use millpond_mongo::command::projection;
 use millpond_node::documents::{Definition, ProjectionChange};
 use millpond_query::Error;
-use millpond_runtime::Rt;
 
-pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn create(call: &Call<'_>) -> Result {
     let name = call.namespace()?;
     check_writable(&name)?;
     let definition = Definition::parse(name.database(), &projection::create(call.request))?;
@@ -26,7 +25,7 @@ pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Lists the versions of one projection or, with the argument 1, of all in the database.
-pub(super) async fn list<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn list(call: &Call<'_>) -> Result {
     let only = call.request.value().as_str();
     let all = call.documents().list_projections(call.database()?, |name| {
         only.is_none_or(|only| name.collection() == only) && call.may(Describe, name)
@@ -34,7 +33,7 @@ pub(super) async fn list<R: Rt>(call: &Call<'_, R>) -> Result {
     call.reply_with_list("projections", all.await?.into(), &Document::new()).await
 }
 
-pub(super) async fn alter<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn alter(call: &Call<'_>) -> Result {
     let (action, version) = projection::alter(call.request)?;
     let change = match action {
         "pause" => ProjectionChange::Pause,
@@ -54,7 +53,7 @@ pub(super) async fn alter<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(doc! {"version": changed as i32}.into())
 }
 
-pub(super) async fn drop<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn drop(call: &Call<'_>) -> Result {
     call.documents().drop_projection(&call.namespace()?, projection::drop(call.request)?).await?;
     Ok(Reply::default())
 }

@@ -24,14 +24,14 @@ use millpond_query::{Code, pipeline::Source};
 use millpond_runtime::Rt;
 use millpond_shard::ReadConcern;
 
-pub(super) async fn find<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn find(call: &Call<'_>) -> Result {
     let (namespace, find) = (call.namespace()?, read::find(call.request)?);
     let cursor = find.cursor;
     refuse_in_transaction(call, cursor.is_tailable, "a tailable cursor")?;
     call.open(plan_find(call, &namespace, find).await?, cursor).await
 }
 
-async fn plan_find<R: Rt>(call: &Call<'_, R>, namespace: &Namespace, find: Find) -> Result<Query> {
+async fn plan_find(call: &Call<'_>, namespace: &Namespace, find: Find) -> Result<Query> {
     // An empty result would let mongodump write an empty dump of a time series.
     if namespace.collection().starts_with("system.buckets.") {
         return Err(
@@ -42,7 +42,7 @@ async fn plan_find<R: Rt>(call: &Call<'_, R>, namespace: &Namespace, find: Find)
     call.documents().find(namespace, &find.query, &options).await
 }
 
-fn refuse_in_transaction<R: Rt>(call: &Call<'_, R>, is_used: bool, feature: &str) -> Result<()> {
+fn refuse_in_transaction(call: &Call<'_>, is_used: bool, feature: &str) -> Result<()> {
     ensure!(
         !is_used || call.caller.transaction.is_none(),
         Code::OPERATION_NOT_SUPPORTED_IN_TRANSACTION,
@@ -51,7 +51,7 @@ fn refuse_in_transaction<R: Rt>(call: &Call<'_, R>, is_used: bool, feature: &str
     Ok(())
 }
 
-fn read_options<R: Rt>(call: &Call<'_, R>, options: Options) -> ReadOptions {
+fn read_options(call: &Call<'_>, options: Options) -> ReadOptions {
     let Options { collation, variables, hints, forbids_disk_use } = options;
     let snapshot = call.caller.transaction.as_ref().map(|it| ReadConcern::At(it.pin()));
     let concern = snapshot.unwrap_or(call.common.read_concern.state);
@@ -67,14 +67,14 @@ fn read_options<R: Rt>(call: &Call<'_, R>, options: Options) -> ReadOptions {
     }
 }
 
-pub(super) async fn count<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn count(call: &Call<'_>) -> Result {
     let (namespace, find) = (call.namespace()?, read::count(call.request)?);
     let options = read_options(call, find.options);
     let counted = call.documents().count(&namespace, &find.query, &options).await?;
     Ok(Reply { time: Some(counted.time), ..doc! {"n": reply::count(counted.value)}.into() })
 }
 
-pub(super) async fn distinct<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn distinct(call: &Call<'_>) -> Result {
     let (namespace, (key, find)) = (call.namespace()?, read::distinct(call.request)?);
     let options = read_options(call, find.options);
     let found =
@@ -86,7 +86,7 @@ pub(super) async fn distinct<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(Reply { fields, time: Some(found.time), permit: found.permit })
 }
 
-pub(super) async fn aggregate<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn aggregate(call: &Call<'_>) -> Result {
     let aggregate = read::aggregate(call.request)?;
     let (cursor, explains) = (aggregate.cursor, aggregate.explain);
     ensure!(cursor.is_some() || explains, Code::FAILED_TO_PARSE, "'cursor' is required");
@@ -108,7 +108,7 @@ pub(super) async fn aggregate<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Plans an aggregation, and checks the rights on its input and its output.
-async fn plan_aggregate<R: Rt>(call: &Call<'_, R>, aggregate: Aggregate) -> Result<Query> {
+async fn plan_aggregate(call: &Call<'_>, aggregate: Aggregate) -> Result<Query> {
     let (database, stages) = (call.database()?, aggregate.stages.view());
     let input = aggregate.collection.map(|name| Namespace::new(database, &name)).transpose()?;
     input.iter().try_for_each(|input| call.authorize(&[Read], input))?;
@@ -142,7 +142,7 @@ async fn plan_aggregate<R: Rt>(call: &Call<'_, R>, aggregate: Aggregate) -> Resu
 }
 
 /// Gives a query its input, if that describes the server.
-async fn feed<R: Rt>(call: &Call<'_, R>, query: &mut Query) -> Result<()> {
+async fn feed(call: &Call<'_>, query: &mut Query) -> Result<()> {
     let input = match query.source() {
         Some(Source::CurrentOp(wanted)) => Box::pin(operations::list(call, wanted)).await?,
         Some(Source::ListLocalSessions(of)) => Box::pin(operations::sessions(call, of)).await?,
@@ -164,8 +164,8 @@ fn is_stable(source: &Source) -> bool {
     }
 }
 
-async fn authorize_output<R: Rt>(
-    call: &Call<'_, R>,
+async fn authorize_output(
+    call: &Call<'_>,
     output: &Namespace,
     stage: Option<ValueRef<'_>>,
 ) -> Result<()> {
@@ -183,7 +183,7 @@ async fn authorize_output<R: Rt>(
     }
 }
 
-pub(super) async fn explain<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn explain(call: &Call<'_>) -> Result {
     let Explain { command, subject, execute } = call.parse(explain::explain).await?;
     let (consumer, query) = match subject {
         Subject::Aggregate(aggregate) => {
@@ -199,7 +199,7 @@ pub(super) async fn explain<R: Rt>(call: &Call<'_, R>) -> Result {
     super::explain::describe(call, &command, query, consumer, execute).await
 }
 
-pub(super) async fn get_more<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn get_more(call: &Call<'_>) -> Result {
     let (database, request) = (call.database()?, cursor::get_more(call.request)?);
     // The node checks the cursor's owner and namespace. The right may have been revoked since.
     if !request.collection.starts_with("$cmd.") {
@@ -214,7 +214,7 @@ pub(super) async fn get_more<R: Rt>(call: &Call<'_, R>) -> Result {
     call.reply_with_batch(batch, &namespace, false).await
 }
 
-pub(super) async fn kill_cursors<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn kill_cursors(call: &Call<'_>) -> Result {
     let (mut killed, mut not_found, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
     for id in cursor::kill_cursors(call.request)? {
         match call.documents().kill_cursor(id).await {

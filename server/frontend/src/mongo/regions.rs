@@ -8,48 +8,48 @@ use millpond_node::regions::{RegionCommand, RegionStatus, StreamStatus};
 use millpond_query::Error;
 use millpond_runtime::Rt;
 
-pub(super) async fn add<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn add(call: &Call<'_>) -> Result {
     let addresses = region::add(call.request)?;
     change(call, RegionCommand::Add { name: name(call)?, addresses }).await
 }
 
-pub(super) async fn remove<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn remove(call: &Call<'_>) -> Result {
     let force = region::remove(call.request)?;
     change(call, RegionCommand::Remove { name: name(call)?, force }).await
 }
 
-pub(super) async fn replicate<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn replicate(call: &Call<'_>) -> Result {
     let (mode, policy) = region::replicate(call.request)?;
     let mode = mode.parse().map_err(|why: String| Error::bad_value(why))?;
     change(call, RegionCommand::Replicate { topic: name(call)?, mode, policy }).await
 }
 
-pub(super) async fn unreplicate<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn unreplicate(call: &Call<'_>) -> Result {
     change(call, RegionCommand::Unreplicate { topic: name(call)? }).await
 }
 
-pub(super) async fn switchover<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn switchover(call: &Call<'_>) -> Result {
     let topic = region::switchover(call.request)?.map(str::to_owned);
     change(call, RegionCommand::Switchover { topic, to: name(call)? }).await
 }
 
 /// Returns the region or the topic that the first field names.
-fn name<R: Rt>(call: &Call<'_, R>) -> Result<String> {
+fn name(call: &Call<'_>) -> Result<String> {
     let invalid = || Error::type_mismatch(format!("'{}' must be a string", call.request.name()));
     Ok(call.request.value().as_str().ok_or_else(invalid)?.to_owned())
 }
 
-async fn change<R: Rt>(call: &Call<'_, R>, command: RegionCommand) -> Result {
+async fn change(call: &Call<'_>, command: RegionCommand) -> Result {
     call.frontend.core.change_regions(command).await?;
     Ok(Reply::default())
 }
 
 /// Reports whether clients should use this region. The reason is left to [`status`].
-pub(super) async fn health<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn health(call: &Call<'_>) -> Result {
     Ok(doc! {"healthy": call.frontend.core.region_health(None).is_ok()}.into())
 }
 
-pub(super) async fn status<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn status(call: &Call<'_>) -> Result {
     let status = call.frontend.core.region_status().await?;
     let map = &status.map;
     let regions = map.regions.iter().map(|(id, region)| describe_region(&status, *id, region));

@@ -5,9 +5,8 @@ use millpond_bson::{Document, doc};
 use millpond_metadata::catalog::Namespace;
 use millpond_mongo::command::search_index;
 use millpond_query::{Code, Error, index::Index};
-use millpond_runtime::Rt;
 
-pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn create(call: &Call<'_>) -> Result {
     let (namespace, indexes) = (call.namespace()?, call.parse(search_index::create).await?);
     check_writable(&namespace)?;
     call.documents().create_indexes(&namespace, &indexes).await?;
@@ -16,7 +15,7 @@ pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(doc! {"indexesCreated": Vec::from_iter(indexes.iter().map(describe))}.into())
 }
 
-pub(super) async fn update<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn update(call: &Call<'_>) -> Result {
     let (namespace, index) = (call.namespace()?, call.parse(search_index::update).await?);
     if spec_of(call, &namespace, index.name()).await? != *index.spec() {
         call.documents().drop_indexes(&namespace, vec![index.name().to_owned()]).await?;
@@ -26,7 +25,7 @@ pub(super) async fn update<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(Document::new().into())
 }
 
-pub(super) async fn drop<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn drop(call: &Call<'_>) -> Result {
     let (namespace, name) = (call.namespace()?, search_index::drop(call.request)?);
     spec_of(call, &namespace, name).await?;
     call.documents().drop_indexes(&namespace, vec![name.to_owned()]).await?;
@@ -35,7 +34,7 @@ pub(super) async fn drop<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Returns the specification of a vector index. Fails if there is none of this name.
-async fn spec_of<R: Rt>(call: &Call<'_, R>, namespace: &Namespace, name: &str) -> Result<Document> {
+async fn spec_of(call: &Call<'_>, namespace: &Namespace, name: &str) -> Result<Document> {
     let indexes = call.documents().vector_indexes(namespace).await?;
     let mut specs = indexes.ok_or_else(|| not_found(namespace))?.into_iter().map(|it| it.spec);
     let found = specs.find(|spec| spec.get("name").and_then(|it| it.as_str()) == Some(name));

@@ -6,23 +6,23 @@ use millpond_bson::{Value, doc};
 use millpond_metadata::security;
 use millpond_mongo::{command::session, reply::describe::SESSION_MINUTES};
 use millpond_node::documents::Sessions;
-use millpond_runtime::{Rt, rt::timeout};
+use millpond_runtime::rt::timeout;
 use std::time::Duration;
 
 /// Maximum time that a closing client waits for other nodes.
 const END_WITHIN: Duration = Duration::from_secs(1);
 
-pub(super) async fn start<R: Rt>(_: &Call<'_, R>) -> Result {
+pub(super) async fn start(_: &Call<'_>) -> Result {
     let id = uuid::Builder::from_random_bytes(security::random()).into_uuid().into_bytes();
     Ok(doc! {"id": {"id": Value::uuid(id)}, "timeoutMinutes": SESSION_MINUTES}.into())
 }
 
-pub(super) async fn refresh<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn refresh(call: &Call<'_>) -> Result {
     call.parse(session::sessions).await?;
     Ok(Reply::default())
 }
 
-pub(super) async fn end<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn end(call: &Call<'_>) -> Result {
     let sessions = call.parse(session::sessions).await?;
     if !sessions.is_empty() {
         let closed = call.documents().kill_sessions(Sessions::Own(sessions));
@@ -31,12 +31,12 @@ pub(super) async fn end<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(Reply::default())
 }
 
-pub(super) async fn kill<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn kill(call: &Call<'_>) -> Result {
     call.documents().kill_sessions(Sessions::Own(call.parse(session::sessions).await?)).await?;
     Ok(Reply::default())
 }
 
-pub(super) async fn kill_all<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn kill_all(call: &Call<'_>) -> Result {
     let principals = session::users(call.request)?.into_iter().map(|name| format!("User:{name}"));
     call.documents().kill_sessions(Sessions::OfUsers(principals.collect())).await?;
     Ok(Reply::default())

@@ -16,7 +16,7 @@ use millpond_runtime::{NodeId, Rt};
 use millpond_telemetry::logging::{self, SlowCommands};
 use std::collections::BTreeSet;
 
-pub(super) async fn get_parameter<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn get_parameter(call: &Call<'_>) -> Result {
     use Settable::{AtRuntime, AtStartup, Never};
     let mechanisms = SaslMechanism::all(call.conn.transport_security.get());
     let mechanisms = Vec::from_iter(mechanisms.map(SaslMechanism::name));
@@ -39,7 +39,7 @@ pub(super) async fn get_parameter<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(parameter::get(call.request, &parameters)?.into())
 }
 
-pub(super) async fn set_parameter<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn set_parameter(call: &Call<'_>) -> Result {
     let settings = parameter::set(call.request)?;
     let previous = logging::change_verbosity(|verbosity| {
         for setting in &settings {
@@ -56,7 +56,7 @@ pub(super) async fn set_parameter<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Reports and changes which commands are logged as slow.
-pub(super) async fn profile<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn profile(call: &Call<'_>) -> Result {
     let (change, was) = (parameter::profile(call.request)?, SlowCommands::get());
     if change.threshold_ms.is_some() || change.sample_rate.is_some() {
         call.authorize_cluster(AlterConfigs)?;
@@ -67,22 +67,22 @@ pub(super) async fn profile<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(doc! {"was": 0, "slowms": was.threshold_ms, "sampleRate": was.sample_rate}.into())
 }
 
-pub(super) async fn set_compatibility<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn set_compatibility(call: &Call<'_>) -> Result {
     parameter::set_compatibility(call.request)?;
     Ok(Reply::default())
 }
 
-pub(super) async fn get_cluster_parameter<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn get_cluster_parameter(call: &Call<'_>) -> Result {
     parameter::get_of_cluster(call.request)?;
     Ok(doc! {"clusterParameters": []}.into())
 }
 
-pub(super) async fn set_cluster_parameter<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn set_cluster_parameter(call: &Call<'_>) -> Result {
     Err(parameter::set_of_cluster(call.request).into())
 }
 
 /// Serves the latest lines of the log. None are set apart as the warnings that mongosh shows.
-pub(super) async fn get_log<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn get_log(call: &Call<'_>) -> Result {
     match diagnostic::get_log(call.request)? {
         "*" => Ok(doc! {"names": ["global", "startupWarnings"]}.into()),
         "startupWarnings" => Ok(doc! {"totalLinesWritten": 0, "log": []}.into()),
@@ -99,23 +99,23 @@ pub(super) async fn get_log<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// The log goes to standard error. As in MongoDB, such a log has no file to rotate.
-pub(super) async fn rotate_log<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn rotate_log(call: &Call<'_>) -> Result {
     maintenance::log_rotate(call.request)?;
     Ok(Reply::default())
 }
 
 /// Every acknowledged write is already synced. `numFiles` is a constant of the protocol.
-pub(super) async fn fsync<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn fsync(call: &Call<'_>) -> Result {
     maintenance::fsync(call.request)?;
     Ok(doc! {"numFiles": 1}.into())
 }
 
-pub(super) async fn fsync_unlock<R: Rt>(_: &Call<'_, R>) -> Result {
+pub(super) async fn fsync_unlock(_: &Call<'_>) -> Result {
     Err(Error::new(Code::ILLEGAL_OPERATION, "the server is not locked").into())
 }
 
 /// Closes the links over which this node forwards commands to the named nodes.
-pub(super) async fn drop_connections<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn drop_connections(call: &Call<'_>) -> Result {
     let core = &call.frontend.core;
     let named = BTreeSet::from_iter(maintenance::drop_connections(call.request)?);
     let nodes: Vec<_> = (core.catalog.borrow().nodes())

@@ -11,13 +11,13 @@ use millpond_query::Code;
 use millpond_runtime::Rt;
 
 /// As in MongoDB since version 6, any database may have sharded collections without this command.
-pub(super) async fn enable<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn enable(call: &Call<'_>) -> Result {
     let database = sharding::enable_sharding(call.request)?;
     Namespace::check_database(database)?;
     check_shardable(database).map(|()| Reply::default())
 }
 
-pub(super) async fn shard_collection<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn shard_collection(call: &Call<'_>) -> Result {
     let request = sharding::shard_collection(call.request)?;
     let namespace = Namespace::parse(request.namespace)?;
     call.authorize(&[Create, Alter], &namespace)?;
@@ -35,7 +35,7 @@ fn check_shardable(database: &str) -> Result<()> {
 }
 
 /// Lists the nodes: they are what holds the shards of all collections.
-pub(super) async fn list_shards<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn list_shards(call: &Call<'_>) -> Result {
     let (core, catalog) = (&call.frontend.core, call.frontend.core.catalog.borrow());
     let entry = |id: u64, host: &str, port: u16| {
         doc! {"_id": format!("node{id}"), "host": format!("{host}:{port}"), "state": 1}

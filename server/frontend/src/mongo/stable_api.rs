@@ -11,7 +11,7 @@ use millpond_runtime::Rt;
 /// Size of the reported errors at which the search ends.
 const ERRORS_BYTES_MAX: usize = 64 << 10;
 
-pub(super) async fn validate_metadata<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn validate_metadata(call: &Call<'_>) -> Result {
     let (request, documents) = (collection::validate_metadata(call.request)?, call.documents());
     let mut databases = if request.is_strict { documents.databases().await? } else { Vec::new() };
     databases.retain(|name| request.database.is_none_or(|only| name == only));

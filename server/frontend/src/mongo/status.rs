@@ -27,7 +27,7 @@ struct Counts {
     sessions: u64,
 }
 
-async fn counts<R: Rt>(core: Rc<Core<R>>) -> Counts {
+async fn counts(core: Rc<Core>) -> Counts {
     let activity = &core.activity;
     Counts {
         statements: Class::ALL.map(|class| activity.statements(class)),
@@ -40,7 +40,7 @@ async fn counts<R: Rt>(core: Rc<Core<R>>) -> Counts {
 
 /// Reports the node's metrics, which are up to a second old. Connections and bytes include those of
 /// the other protocols.
-pub(super) async fn server_status<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn server_status(call: &Call<'_>) -> Result {
     let (frontend, core) = (call.frontend, &call.frontend.core);
     let mut counted = Vec::new();
     for id in core.core_ids() {
@@ -99,7 +99,7 @@ pub(super) async fn server_status<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Reports the successful commands of each collection. The two "locks" are reads and writes.
-pub(super) async fn top<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn top(call: &Call<'_>) -> Result {
     let core = &call.frontend.core;
     let permit = Some(core.memory.fetch_responses().take(TOP_CORE_BYTES * core.cores()).await);
     let usage = call.documents().usage(None).await?;
@@ -134,7 +134,7 @@ fn describe_usage(usage: &Usage) -> Document {
 }
 
 /// Reports the links over which this node forwards commands to other nodes.
-pub(super) async fn connection_pools<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn connection_pools(call: &Call<'_>) -> Result {
     let core = &call.frontend.core;
     let (mut opened, mut nodes) = (0, BTreeMap::<NodeId, (u64, u64)>::new());
     for id in core.core_ids() {

@@ -18,7 +18,7 @@ use std::rc::Rc;
 const NAMESPACE_BYTES_MAX: usize = 255;
 
 /// Lists a command as running until the result is dropped.
-pub(super) fn begin<R: Rt>(call: &Call<'_, R>, row: &Row, began: Nanos) -> Running {
+pub(super) fn begin(call: &Call<'_>, row: &Row, began: Nanos) -> Running {
     let (activity, conn) = (&call.frontend.core.activity, call.conn);
     let client = activity.client(call.frontend.connection_id(conn), conn.peer);
     client.user.replace(Rc::clone(&call.caller.user));
@@ -35,7 +35,7 @@ pub(super) fn begin<R: Rt>(call: &Call<'_, R>, row: &Row, began: Nanos) -> Runni
 }
 
 /// Records the end of a command that took this long.
-pub(super) fn finish<R: Rt>(call: &Call<'_, R>, row: &Row, is_ok: bool, took_ns: Nanos) {
+pub(super) fn finish(call: &Call<'_>, row: &Row, is_ok: bool, took_ns: Nanos) {
     let names_collection = matches!(row.right, Right::Collection(_)) || row.is_query();
     let target = target_of(call.request.body()).filter(|(database, collection)| {
         names_collection && database.len() + collection.len() < NAMESPACE_BYTES_MAX

@@ -12,10 +12,10 @@ use millpond_runtime::{GroupId, Rt};
 use millpond_shard::{Outcome, Statement, TransactionId};
 
 /// Runs `handle` within the command's transaction. A failure aborts the transaction.
-pub(super) async fn within<R: Rt>(
-    call: &Call<'_, R>,
+pub(super) async fn within(
+    call: &Call<'_>,
     place: InTransaction,
-    handle: impl AsyncFnOnce(&Call<'_, R>) -> Result,
+    handle: impl AsyncFnOnce(&Call<'_>) -> Result,
 ) -> Result {
     let (documents, id) = (call.documents(), id_of(call)?);
     let step = if place.starts {
@@ -31,7 +31,7 @@ pub(super) async fn within<R: Rt>(
     Ok(reply)
 }
 
-pub(super) async fn commit<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn commit(call: &Call<'_>) -> Result {
     if !transaction::has_token(call.request) {
         call.documents().require_known_transaction(id_of(call)?)?;
     }
@@ -39,24 +39,24 @@ pub(super) async fn commit<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(Reply { time: Some(time), ..Reply::default() })
 }
 
-pub(super) async fn abort<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn abort(call: &Call<'_>) -> Result {
     call.documents().abort_transaction(id_of(call)?, token_of(call)?).await?;
     Ok(Reply::default())
 }
 
-fn id_of<R: Rt>(call: &Call<'_, R>) -> Result<TransactionId> {
+fn id_of(call: &Call<'_>) -> Result<TransactionId> {
     let id = call.common.transaction.and_then(|place| call.caller.transaction_id(place.number));
     Ok(id.ok_or_else(|| Error::new(Code::INVALID_OPTIONS, "the command has no transaction"))?)
 }
 
-fn token_of<R: Rt>(call: &Call<'_, R>) -> Result<Option<RecoveryToken>> {
+fn token_of(call: &Call<'_>) -> Result<Option<RecoveryToken>> {
     let token = transaction::ending(call.request)?;
     Ok(token.map(|(shard, began)| RecoveryToken { shard: GroupId(shard), began }))
 }
 
 /// Adds inserted documents to the transaction, as events for a topic.
-pub(super) async fn add_events<R: Rt>(
-    call: &Call<'_, R>,
+pub(super) async fn add_events(
+    call: &Call<'_>,
     topic: &str,
     statements: Vec<Statement>,
 ) -> Result<Written> {
@@ -76,7 +76,7 @@ pub(super) async fn add_events<R: Rt>(
 }
 
 /// Adds the offsets of a consumer group to the transaction.
-pub(super) async fn commit_offsets<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn commit_offsets(call: &Call<'_>) -> Result {
     let (group, offsets) = transaction::offsets(call.request)?;
     call.authorize_resource(Read, ResourceType::Group, group)?;
     let (mut reply, mut of_deleted) = (Reply::default(), 0);

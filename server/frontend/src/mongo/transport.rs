@@ -37,9 +37,9 @@ pub(crate) struct Response {
 /// Queues the first frame of the buffer. Returns false if it is incomplete.
 ///
 /// After an error, whose reply is queued, the connection must be closed.
-pub(crate) async fn dispatch_frame<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+pub(crate) async fn dispatch_frame(
+    frontend: &Frontend,
+    conn: &Conn,
     receive: &mut ReceiveBuffer,
     now: Nanos,
 ) -> Result<bool, FrameError> {
@@ -64,9 +64,9 @@ fn take_frame(receive: &mut ReceiveBuffer, bytes_max: usize) -> Result<Option<Fr
 }
 
 /// Executes a frame. Returns `None` if the connection must be closed.
-pub(crate) async fn respond<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+pub(crate) async fn respond(
+    frontend: &Frontend,
+    conn: &Conn,
     frame: Command,
     began: Nanos,
     memory: &mut CommandMemory<'_>,
@@ -96,7 +96,7 @@ pub(crate) async fn respond<R: Rt>(
     Some(Response { pieces: Some(pieces), permit, kind })
 }
 
-async fn decode<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, frame: Command) -> Option<Message> {
+async fn decode(frontend: &Frontend, conn: &Conn, frame: Command) -> Option<Message> {
     let decoded = compute(&frontend.core.rt, frame.decoded_bytes(), move || frame.decode()).await;
     let decoded = decoded.and_then(|message| Ok(message?)).inspect_err(|error| {
         frontend.core.counters.borrow_mut().connections_refused += 1;

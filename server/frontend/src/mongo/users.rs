@@ -29,7 +29,7 @@ const EXTERNAL: &str = "$external";
 const USER_EXISTS: Code = Code(51003);
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(ITERATIONS_DEFAULT).expect("it is positive");
 
-pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn create(call: &Call<'_>) -> Result {
     let (database, user) = (database(call)?, user::user(call.request)?);
     let roles = user.roles.as_deref().ok_or_else(|| Error::bad_value("'roles' is required"))?;
     let has_login = user.password.is_some() || database == EXTERNAL;
@@ -49,7 +49,7 @@ pub(super) async fn create<R: Rt>(call: &Call<'_, R>) -> Result {
     commit(call, AccountChange::Create { name: name.into(), account, credentials }).await
 }
 
-pub(super) async fn update<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn update(call: &Call<'_>) -> Result {
     let user = user::user(call.request)?;
     let has_change = user.password.is_some() || user.roles.is_some() || user.custom_data.is_some();
     ensure!(has_change, Code::BAD_VALUE, "give at least one of 'pwd', 'roles' and 'customData'");
@@ -64,27 +64,27 @@ pub(super) async fn update<R: Rt>(call: &Call<'_, R>) -> Result {
     commit(call, change).await
 }
 
-pub(super) async fn grant<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn grant(call: &Call<'_>) -> Result {
     change_roles(call, RoleChange::Grant).await
 }
 
-pub(super) async fn revoke<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn revoke(call: &Call<'_>) -> Result {
     change_roles(call, RoleChange::Revoke).await
 }
 
-async fn change_roles<R: Rt>(call: &Call<'_, R>, how: fn(BTreeSet<Grant>) -> RoleChange) -> Result {
+async fn change_roles(call: &Call<'_>, how: fn(BTreeSet<Grant>) -> RoleChange) -> Result {
     let roles = Some(how(grants(call.common.database, &user::roles(call.request)?)?));
     let name = existing_subject(call).await?;
     commit(call, AccountChange::Update { name, credentials: Vec::new(), roles, custom_data: None })
         .await
 }
 
-pub(super) async fn drop<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn drop(call: &Call<'_>) -> Result {
     diagnostic::no_arguments(call.request)?;
     commit(call, AccountChange::Drop(vec![existing_subject(call).await?])).await
 }
 
-pub(super) async fn drop_all<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn drop_all(call: &Call<'_>) -> Result {
     diagnostic::no_arguments(call.request)?;
     let database = database(call)?;
     let names = call.documents().read_catalog(|it| names_of(it, Some(database))).await?;
@@ -95,18 +95,18 @@ pub(super) async fn drop_all<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Waits until this node has every change of users. No other copy of them exists.
-pub(super) async fn refresh<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn refresh(call: &Call<'_>) -> Result {
     call.documents().read_catalog(|_| Reply::default()).await
 }
 
-async fn commit<R: Rt>(call: &Call<'_, R>, change: AccountChange) -> Result {
+async fn commit(call: &Call<'_>, change: AccountChange) -> Result {
     call.documents().change_accounts(&change).await?;
     let (command, by) = (call.request.name(), &*call.caller.user);
     tracing::info!(command, user = call.request.value().as_str(), by, "users changed");
     Ok(Reply::default())
 }
 
-fn database<'a, R: Rt>(call: &'a Call<'_, R>) -> Result<&'a str> {
+fn database<'a>(call: &'a Call<'_>) -> Result<&'a str> {
     if call.common.database == EXTERNAL { Ok(EXTERNAL) } else { call.database() }
 }
 
@@ -117,12 +117,12 @@ fn checked_name(name: &str) -> Result<&str> {
     Ok(name)
 }
 
-async fn database_of<R: Rt>(call: &Call<'_, R>, user: &str) -> Result<Option<String>> {
+async fn database_of(call: &Call<'_>, user: &str) -> Result<Option<String>> {
     call.documents().read_catalog(|it| Some(it.account(user)?.database.clone())).await
 }
 
 /// Returns the user that the command names, which must exist in the command's database.
-async fn existing_subject<R: Rt>(call: &Call<'_, R>) -> Result<String> {
+async fn existing_subject(call: &Call<'_>) -> Result<String> {
     let (database, name) = (database(call)?, checked_name(user::subject(call.request)?)?);
     let exists = database_of(call, name).await?.is_some_and(|it| it == database);
     ensure!(exists, Code::USER_NOT_FOUND, "User \"{name}@{database}\" not found");
@@ -150,10 +150,7 @@ fn grants(default_database: &str, roles: &[Name<'_>]) -> Result<BTreeSet<Grant>>
 }
 
 /// Derives the keys of the password, if there is one, for the clients of all protocols.
-async fn credentials<R: Rt>(
-    call: &Call<'_, R>,
-    user: &User<'_>,
-) -> Result<Vec<(Mechanism, Credential)>> {
+async fn credentials(call: &Call<'_>, user: &User<'_>) -> Result<Vec<(Mechanism, Credential)>> {
     let Some(password) = user.password else { return Ok(Vec::new()) };
     let is_external = call.common.database == EXTERNAL;
     ensure!(!is_external, Code::BAD_VALUE, "a user of {EXTERNAL} has no password");
@@ -171,7 +168,7 @@ async fn credentials<R: Rt>(
     Ok(derived.map_err(|error| Error::new(Code::INTERNAL_ERROR, error.to_string()))?)
 }
 
-pub(super) async fn users_info<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn users_info(call: &Call<'_>) -> Result {
     let (database, info) = (database(call)?, user::users_info(call.request)?);
     let own = call.conn.user();
     let is_own = |it: &Name<'_>| own.as_deref() == Some(it.name);
@@ -240,7 +237,7 @@ fn role_names(account: &Account) -> Vec<Document> {
     account.roles.iter().map(|grant| doc! {"role": &grant.role, "db": &grant.database}).collect()
 }
 
-pub(super) async fn roles_info<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn roles_info(call: &Call<'_>) -> Result {
     let (database, info) = (database(call)?, user::roles_info(call.request)?);
     let names = match info.selection {
         Selection::Named(names) => names,
@@ -263,7 +260,7 @@ pub(super) async fn roles_info<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Reports the user and its roles. What ACLs add or deny is not included.
-pub(super) async fn connection_status<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn connection_status(call: &Call<'_>) -> Result {
     let shows_privileges = diagnostic::connection_status(call.request)?;
     let (name, catalog) = (call.conn.user(), call.frontend.core.catalog.borrow());
     let account = name.as_deref().and_then(|name| catalog.account(name)).unwrap_or_default();

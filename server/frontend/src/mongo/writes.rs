@@ -33,19 +33,19 @@ fn is_topic(namespace: &Namespace) -> bool {
     namespace.database() == TOPICS_DATABASE
 }
 
-pub(super) async fn insert<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn insert(call: &Call<'_>) -> Result {
     batch(call, Kind::Insert, call.parse(write::insert).await?).await
 }
 
-pub(super) async fn update<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn update(call: &Call<'_>) -> Result {
     batch(call, Kind::Update, call.parse(write::update).await?).await
 }
 
-pub(super) async fn delete<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn delete(call: &Call<'_>) -> Result {
     batch(call, Kind::Delete, call.parse(write::delete).await?).await
 }
 
-async fn batch<R: Rt>(call: &Call<'_, R>, kind: Kind, writes: Writes) -> Result {
+async fn batch(call: &Call<'_>, kind: Kind, writes: Writes) -> Result {
     let namespace = call.namespace()?;
     check_writable(&namespace)?;
     let Written { outcomes, time, permit } = execute(call, &[namespace], writes, None).await?;
@@ -54,7 +54,7 @@ async fn batch<R: Rt>(call: &Call<'_, R>, kind: Kind, writes: Writes) -> Result 
     Ok(Reply { fields, time: Some(time), permit })
 }
 
-pub(super) async fn find_and_modify<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn find_and_modify(call: &Call<'_>) -> Result {
     let namespace = call.namespace()?;
     check_writable(&namespace)?;
     let (writes, projection) = write::find_and_modify(call.request)?;
@@ -64,7 +64,7 @@ pub(super) async fn find_and_modify<R: Rt>(call: &Call<'_, R>) -> Result {
     Ok(Reply { fields, time: Some(written.time), permit: written.permit })
 }
 
-pub(super) async fn bulk_write<R: Rt>(call: &Call<'_, R>) -> Result {
+pub(super) async fn bulk_write(call: &Call<'_>) -> Result {
     let BulkWrite { writes, namespaces, errors_only, cursor } =
         call.parse(write::bulk_write).await?;
     let targets = authorize_targets(call, namespaces, &writes).await?;
@@ -81,8 +81,8 @@ pub(super) async fn bulk_write<R: Rt>(call: &Call<'_, R>) -> Result {
 }
 
 /// Checks the names of a `bulkWrite` and the rights on them, before anything is written.
-async fn authorize_targets<R: Rt>(
-    call: &Call<'_, R>,
+async fn authorize_targets(
+    call: &Call<'_>,
     names: Vec<String>,
     writes: &Writes,
 ) -> Result<Vec<Namespace>> {
@@ -110,8 +110,8 @@ async fn authorize_targets<R: Rt>(
 ///
 /// Execution and replication overlap, so `wtimeout` can limit only both together. It is applied to
 /// writes of one document; it would abandon a longer write halfway.
-async fn execute<R: Rt>(
-    call: &Call<'_, R>,
+async fn execute(
+    call: &Call<'_>,
     targets: &[Namespace],
     writes: Writes,
     projection: Option<&Document>,
@@ -128,8 +128,8 @@ async fn execute<R: Rt>(
 }
 
 /// Sends each run of consecutive statements for the same collection as one write.
-async fn execute_runs<R: Rt>(
-    call: &Call<'_, R>,
+async fn execute_runs(
+    call: &Call<'_>,
     targets: &[Namespace],
     writes: Writes,
     projection: Option<&Document>,
@@ -178,8 +178,8 @@ async fn execute_runs<R: Rt>(
     Ok(all)
 }
 
-async fn write_to<R: Rt>(
-    call: &Call<'_, R>,
+async fn write_to(
+    call: &Call<'_>,
     namespace: &Namespace,
     write: millpond_shard::Write,
     projection: Option<&Document>,

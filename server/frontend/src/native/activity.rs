@@ -19,9 +19,9 @@ const TOPICS_MAX: usize = 100;
 /// Memory of the largest response, decoded and encoded, in bytes.
 pub(super) const RESPONSE_BYTES: usize = 2 << 20;
 
-pub(super) async fn activity<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+pub(super) async fn activity(
+    frontend: &Frontend,
+    conn: &Conn,
     request: NodeActivity,
 ) -> Result<NodeActivityReply, Failure> {
     let mut reply =
@@ -46,10 +46,7 @@ pub(super) async fn activity<R: Rt>(
     Ok(reply)
 }
 
-async fn transactions<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
-) -> Result<Vec<OpenTransaction>, Failure> {
+async fn transactions(frontend: &Frontend, conn: &Conn) -> Result<Vec<OpenTransaction>, Failure> {
     let mut all = frontend.core.open_transactions().await?;
     all.retain(|it| !it.is_kafka || frontend.may(conn, Describe, TransactionalId, &it.id));
     for transaction in &mut all {
@@ -58,9 +55,9 @@ async fn transactions<R: Rt>(
     Ok(all)
 }
 
-fn busiest<'a, R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+fn busiest<'a>(
+    frontend: &Frontend,
+    conn: &Conn,
     rates: impl Iterator<Item = (&'a str, f32)>,
 ) -> Vec<TopicRate> {
     let share = |(name, rate): (&str, f32)| {
@@ -77,7 +74,7 @@ fn busiest<'a, R: Rt>(
 }
 
 /// Removes the arguments of another user's command, unless the client may read its collection.
-fn redact<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, slow: &SlowCommand) -> SlowCommand {
+fn redact(frontend: &Frontend, conn: &Conn, slow: &SlowCommand) -> SlowCommand {
     let may_read = |it: Namespace| frontend.may(conn, Read, Topic, &it.topic());
     let may_see = *slow.user == **conn.principal.borrow()
         || Namespace::parse(&slow.namespace).is_ok_and(may_read);

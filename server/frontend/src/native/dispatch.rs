@@ -86,9 +86,9 @@ pub(crate) fn parts(mut meta: &[u8]) -> usize {
 }
 
 /// Handles one frame that arrived in a receive buffer of `buffer_bytes` bytes.
-pub(crate) async fn dispatch<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Rc<Conn<R>>,
+pub(crate) async fn dispatch(
+    frontend: &Rc<Frontend>,
+    conn: &Rc<Conn>,
     frame: Frame,
     now: Nanos,
     buffer_bytes: usize,
@@ -200,13 +200,7 @@ fn refuse(frame: &Frame, failure: &Failure) -> Flow {
 }
 
 /// Queues a failure response and keeps the connection open.
-fn fail<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
-    frame: &Frame,
-    now: Nanos,
-    failure: &Failure,
-) {
+fn fail(frontend: &Frontend, conn: &Conn, frame: &Frame, now: Nanos, failure: &Failure) {
     frontend.core.counters.borrow_mut().count_error(failure.code());
     let reply = encode(frame.kind, Flags::FAILURE, frame.correlation, failure, 0);
     conn.push(PendingResponse::Ready { kind: frame.kind.into(), began: now, frame: reply });
@@ -216,7 +210,7 @@ fn fail<R: Rt>(
 const NODE_AUTH_ADVICE: &str = "give each node --tls-cert and --tls-key with a certificate that \
     the authority of --tls-node-ca has signed";
 
-fn hello<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> Flow {
+fn hello(frontend: &Frontend, conn: &Conn, frame: &Frame, now: Nanos) -> Flow {
     let hello: Hello = match frame.message() {
         Ok(hello) => hello,
         Err(error) => return refuse(frame, &bad_request(error.to_string())),
@@ -274,7 +268,7 @@ fn hello<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nano
 }
 
 /// Handles one authentication step. A failure closes the connection.
-async fn log_in<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, frame: &Frame, now: Nanos) -> Flow {
+async fn log_in(frontend: &Frontend, conn: &Conn, frame: &Frame, now: Nanos) -> Flow {
     let Login { mechanism, message } = match frame.message() {
         Ok(login) => login,
         Err(error) => return refuse(frame, &bad_request(error.to_string())),
@@ -327,9 +321,9 @@ async fn log_in<R: Rt>(frontend: &Frontend<R>, conn: &Conn<R>, frame: &Frame, no
     }
 }
 
-async fn produce<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Rc<Conn<R>>,
+async fn produce(
+    frontend: &Rc<Frontend>,
+    conn: &Rc<Conn>,
     mut frame: Frame,
     now: Nanos,
     buffer_bytes: usize,

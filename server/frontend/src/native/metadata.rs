@@ -18,9 +18,9 @@ use std::{
 /// Maximum topic names per metadata request.
 const NAMES_MAX: usize = 10_000;
 
-pub(super) async fn metadata<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(super) async fn metadata(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     request: &Metadata,
 ) -> Result<MetadataReply, Failure> {
     if request.topics.len() > NAMES_MAX {
@@ -80,7 +80,7 @@ fn missing(name: &str) -> TopicInfo {
 type EndpointRanges = BTreeMap<u64, (u32, u32)>;
 
 /// Every core of every node that is known.
-pub(super) fn endpoints<R: Rt>(frontend: &Frontend<R>) -> (Vec<Endpoint>, EndpointRanges) {
+pub(super) fn endpoints(frontend: &Frontend) -> (Vec<Endpoint>, EndpointRanges) {
     let core = &frontend.core;
     let me = core.identity.node_id;
     let catalog = core.catalog.borrow();
@@ -101,8 +101,8 @@ pub(super) fn endpoints<R: Rt>(frontend: &Frontend<R>) -> (Vec<Endpoint>, Endpoi
     (all, first)
 }
 
-pub(super) fn topic_info<R: Rt>(
-    frontend: &Frontend<R>,
+pub(super) fn topic_info(
+    frontend: &Frontend,
     topic: &Topic,
     first: &EndpointRanges,
     Metadata { rack, brief, .. }: &Metadata,

@@ -19,7 +19,7 @@ use prost::Message;
 use std::collections::BTreeSet;
 
 /// Rejects a native fetch of a secret topic, even if ACLs are not enforced.
-pub(super) fn check_fetch<R: Rt>(conn: &Conn<R>, request: &Fetch) -> Result<(), Failure> {
+pub(super) fn check_fetch(conn: &Conn, request: &Fetch) -> Result<(), Failure> {
     match request.partitions.iter().find(|p| is_secret(conn, Operation::Read, &p.topic)) {
         Some(secret) => Err(forbidden(Operation::Read, ResourceType::Topic, &secret.topic)),
         None => Ok(()),
@@ -49,9 +49,9 @@ fn forbidden(operation: Operation, resource: ResourceType, name: &str) -> Failur
 
 /// Authorizes a native request as a whole. Listings filter their results instead. The match is
 /// exhaustive, so every new kind must state its permissions.
-pub(super) fn check<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+pub(super) fn check(
+    frontend: &Frontend,
+    conn: &Conn,
     kind: Kind,
     meta: &Bytes,
 ) -> Result<(), Failure> {
@@ -186,9 +186,9 @@ fn read<M: Message + Default>(meta: &Bytes) -> Result<M, Failure> {
 }
 
 /// Whether all of these topics may be written to.
-pub(super) fn check_produce<'a, R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+pub(super) fn check_produce<'a>(
+    frontend: &Frontend,
+    conn: &Conn,
     topics: impl Iterator<Item = &'a str>,
 ) -> Result<(), Failure> {
     let denied = frontend.denied(conn, Operation::Write, topics);

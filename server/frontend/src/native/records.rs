@@ -7,7 +7,7 @@ use millpond_node::{
     partition::{FoundOffset, OffsetTarget, Produced},
     read::{PartitionRead, ReadPosition, ReadRequest},
 };
-use millpond_runtime::{Offset, Rt};
+use millpond_runtime::Offset;
 use millpond_wire::messages::{
     AbortedTransaction, DeleteRecords, DeleteRecordsReply, EpochEnd, Failure, Fetch,
     FetchPartition, FetchReply, FetchedPartition, ListOffsets, ListOffsetsReply, ListedOffset,
@@ -77,8 +77,8 @@ pub(crate) fn fetch_reply(partitions: Vec<PartitionRead>, throttle_ms: u32) -> F
 }
 
 /// Handles ListOffsets. A request from a peer is not forwarded again.
-pub(super) async fn list_offsets<R: Rt>(
-    core: &Rc<Core<R>>,
+pub(super) async fn list_offsets(
+    core: &Rc<Core>,
     request: ListOffsets,
     is_from_peer: bool,
 ) -> ListOffsetsReply {
@@ -115,8 +115,8 @@ fn listed_offset(result: Result<FoundOffset, NodeError>) -> ListedOffset {
 }
 
 /// Handles DeleteRecords for a partition that this node leads.
-pub(super) async fn delete_records<R: Rt>(
-    core: &Rc<Core<R>>,
+pub(super) async fn delete_records(
+    core: &Rc<Core>,
     request: DeleteRecords,
 ) -> Result<DeleteRecordsReply, Failure> {
     let start = core.trim_here(&request).await?;

@@ -88,7 +88,7 @@ const TOPIC_BYTES: usize = 4 * 1024;
 const PARTITION_INFO_BYTES: usize = 128;
 
 /// Estimates the memory needed to execute a request and build its response, in bytes.
-pub(crate) fn estimate_memory<R: Rt>(frontend: &Rc<Frontend<R>>, kind: Kind, meta: &[u8]) -> usize {
+pub(crate) fn estimate_memory(frontend: &Rc<Frontend>, kind: Kind, meta: &[u8]) -> usize {
     let core = &frontend.core;
     let parts = parts(meta);
     let catalog = core.catalog.borrow();
@@ -128,9 +128,9 @@ pub(crate) fn estimate_memory<R: Rt>(frontend: &Rc<Frontend<R>>, kind: Kind, met
 type Undecoded = (Bytes, Option<MemoryPermit>);
 
 /// Executes a request, or forwards it to the node that can.
-pub(crate) async fn execute<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+pub(crate) async fn execute(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     kind: Kind,
     meta: Undecoded,
     request_permit: &mut RequestPermit,
@@ -154,12 +154,7 @@ pub(crate) async fn execute<R: Rt>(
 
 /// Removes what this client may not see from a forwarded response; the peer served it with node
 /// privileges.
-fn filter_forwarded<R: Rt>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
-    kind: Kind,
-    frame: Frame,
-) -> Reply {
+fn filter_forwarded(frontend: &Frontend, conn: &Conn, kind: Kind, frame: Frame) -> Reply {
     fn message<M: Message + Default>(frame: &Frame) -> Result<M, Failure> {
         frame.message().map_err(|error| {
             let message = format!("invalid response to a forwarded request: {error}");
@@ -183,9 +178,9 @@ fn filter_forwarded<R: Rt>(
 
 /// Builds a response without the topics that the client may not describe. Each kind that uses this
 /// also needs an arm in [`filter_forwarded`].
-fn redacted<R: Rt, M: Message + NamesTopics + 'static>(
-    frontend: &Frontend<R>,
-    conn: &Conn<R>,
+fn redacted<M: Message + NamesTopics + 'static>(
+    frontend: &Frontend,
+    conn: &Conn,
     kind: Kind,
     outcome: Result<M, Failure>,
 ) -> Reply {
@@ -193,11 +188,7 @@ fn redacted<R: Rt, M: Message + NamesTopics + 'static>(
 }
 
 /// Runs [`Frontend::check_share`] and maps its error for the native protocol.
-async fn check_share<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
-    group: &str,
-) -> Result<(), Failure> {
+async fn check_share(frontend: &Rc<Frontend>, conn: &Conn, group: &str) -> Result<(), Failure> {
     let advice = "delete groups that are not used: `millpond group delete`";
     frontend
         .check_share(conn, group)
@@ -205,9 +196,9 @@ async fn check_share<R: Rt>(
         .map_err(|refused| Failure::new(Code::Overloaded, refused.to_string(), advice))
 }
 
-async fn execute_locally<R: Rt>(
-    frontend: &Rc<Frontend<R>>,
-    conn: &Conn<R>,
+async fn execute_locally(
+    frontend: &Rc<Frontend>,
+    conn: &Conn,
     kind: Kind,
     meta: Undecoded,
     request_permit: &mut RequestPermit,
@@ -348,14 +339,14 @@ async fn execute_locally<R: Rt>(
     })
 }
 
-fn quotas<R: Rt>(frontend: &Rc<Frontend<R>>) -> ListQuotasReply {
+fn quotas(frontend: &Rc<Frontend>) -> ListQuotasReply {
     let catalog = frontend.core.catalog.borrow();
     ListQuotasReply {
         quotas: catalog.quotas().map(|(entity, quota)| to_wire(entity, quota)).collect(),
     }
 }
 
-fn users<R: Rt>(frontend: &Rc<Frontend<R>>) -> ListUsersReply {
+fn users(frontend: &Rc<Frontend>) -> ListUsersReply {
     let catalog = frontend.core.catalog.borrow();
     let credential = |(mechanism, kept): (&Mechanism, &Credential)| UserCredential {
         mechanism: mechanism.number() as u32,
@@ -369,7 +360,7 @@ fn users<R: Rt>(frontend: &Rc<Frontend<R>>) -> ListUsersReply {
     ListUsersReply { users: users.collect() }
 }
 
-async fn change<R: Rt>(frontend: &Rc<Frontend<R>>, change: Change) -> Result<TopicReply, Failure> {
+async fn change(frontend: &Rc<Frontend>, change: Change) -> Result<TopicReply, Failure> {
     let Changed { topic, changed, .. } = frontend.core.change(change).await?;
     Ok(TopicReply {
         topic: topic
@@ -383,7 +374,7 @@ fn done(changed: Result<Changed, Failure>) -> Result<Done, Failure> {
 }
 
 /// Applies a peer's report of moved and broken replicas.
-async fn moved<R: Rt>(frontend: &Rc<Frontend<R>>, report: Moved) -> Result<Done, Failure> {
+async fn moved(frontend: &Rc<Frontend>, report: Moved) -> Result<Done, Failure> {
     let replica = |r: &ReplicaInfo| Replica { id: r.id, node: r.node_id };
     let groups =
         report.groups.iter().map(|g| (GroupId(g.group), g.replicas.iter().map(replica).collect()));

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 /// Retry delay when the log has no capacity to persist the catalog's commit index.
 const PERSIST_RETRY: Duration = Duration::from_millis(20);
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Starts applying the metadata log from `end`, up to which the catalog was loaded. Core 0
     /// only.
     pub fn start_meta_apply(self: &Rc<Self>, end: Offset) {
@@ -37,7 +37,7 @@ impl<R: Rt> Core<R> {
         });
     }
 
-    async fn apply_meta_until(self: &Rc<Self>, meta: &Partition<R>, end: Offset) {
+    async fn apply_meta_until(self: &Rc<Self>, meta: &Partition, end: Offset) {
         let mut records: Vec<Record> = Vec::new();
         let read = internal_topic::replay_range(
             &self.rt,
@@ -89,7 +89,7 @@ impl<R: Rt> Core<R> {
 
     /// Reloads the whole catalog after a snapshot has replaced its log. Snapshots carry no
     /// deletions, so groups that the new catalog lacks are dropped.
-    async fn reload_catalog(self: &Rc<Self>, meta: &Partition<R>) {
+    async fn reload_catalog(self: &Rc<Self>, meta: &Partition) {
         let mut catalog = Catalog::new();
         let read = internal_topic::replay(&self.rt, &meta.log, META_GROUP, |key, value| {
             catalog.apply(key, value).map(drop)

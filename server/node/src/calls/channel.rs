@@ -2,7 +2,7 @@
 
 use crate::budget::MemoryPermit;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use millpond_runtime::{ConnRead, ConnWrite, Rt};
+use millpond_runtime::{ConnRead, ConnWrite, Rt, Runtime};
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
@@ -84,7 +84,7 @@ impl Channel {
     }
 
     /// Queues heartbeats until the other end stalls, and returns how it did.
-    pub(crate) async fn keep_alive(&self, rt: &impl Rt) -> String {
+    pub(crate) async fn keep_alive(&self, rt: &Runtime) -> String {
         loop {
             if self.queue.borrow().is_empty() {
                 self.push(Message { id: HEARTBEAT_ID, ..Message::default() });

@@ -9,7 +9,7 @@ use crate::budget::Pool;
 use bytes::{Bytes, BytesMut};
 use futures_lite::future::or;
 use millpond_runtime::{
-    Conn, ConnRead, ConnWrite, FxHashMap, NodeId, Rt, SchedulingClass, rt::timeout,
+    Conn, ConnRead, ConnWrite, FxHashMap, NodeId, Rt, Runtime, SchedulingClass, rt::timeout,
 };
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -78,9 +78,9 @@ impl Links {
 
     /// Sends a request and waits for its response for as long as the link lives. `address` is only
     /// used to open a link. Dropping the future withdraws a request that is still queued.
-    pub(crate) async fn call<R: Rt>(
+    pub(crate) async fn call(
         &self,
-        rt: &R,
+        rt: &Runtime,
         to: Destination,
         class: CallClass,
         address: impl FnOnce() -> Option<SocketAddr>,
@@ -103,9 +103,9 @@ impl Links {
         })
     }
 
-    fn link<R: Rt>(
+    fn link(
         &self,
-        rt: &R,
+        rt: &Runtime,
         to: Destination,
         class: CallClass,
         address: impl FnOnce() -> Option<SocketAddr>,
@@ -145,9 +145,9 @@ struct Link {
 }
 
 impl Link {
-    async fn run<R: Rt>(
+    async fn run(
         &self,
-        rt: &R,
+        rt: &Runtime,
         at: SocketAddr,
         handshake: Bytes,
         pool: &Pool,
@@ -168,7 +168,7 @@ impl Link {
 
     async fn receive(
         &self,
-        rt: &impl Rt,
+        rt: &Runtime,
         mut inbox: Inbox<'_, impl ConnRead>,
         pool: &Pool,
     ) -> Result<Infallible, String> {

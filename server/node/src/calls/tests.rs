@@ -2,9 +2,9 @@ use super::*;
 use bytes::{Bytes, BytesMut};
 use futures_lite::future::{or, zip};
 use millpond_runtime::{
-    Conn, CoreId, Listener, Rt, SchedulingClass,
+    Conn, CoreId, Listener, Rt, Runtime, SchedulingClass,
     rt::timeout,
-    sim::{FaultPlan, Sim, SimConfig, SimRt},
+    sim::{FaultPlan, Sim, SimConfig},
 };
 use std::{cell::Cell, convert::Infallible, net::SocketAddr, rc::Rc, time::Duration};
 
@@ -15,7 +15,7 @@ const RESPONSE_BYTES: usize = 64 << 10;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns each request after as many seconds as its first byte says.
-async fn echo(rt: SimRt) -> Result<Infallible, String> {
+async fn echo(rt: Runtime) -> Result<Infallible, String> {
     let listener = rt.listen(([0, 0, 0, 0], PORT).into()).await.expect("the port is free");
     let (mut read, mut write) = listener.accept().await.expect("a connection").split();
     let channel = Rc::new(Channel::default());
@@ -37,7 +37,7 @@ async fn echo(rt: SimRt) -> Result<Infallible, String> {
 }
 
 struct Client {
-    rt: SimRt,
+    rt: Runtime,
     links: Links,
     at: SocketAddr,
 }

@@ -78,7 +78,7 @@ pub(crate) struct TransferQueues {
 
 impl TransferQueues {
     /// Whether batches for a partition have to wait.
-    pub(crate) fn must_queue<R: Rt>(&self, partition: &Partition<R>) -> bool {
+    pub(crate) fn must_queue(&self, partition: &Partition) -> bool {
         partition.is_transferring() || self.queues.borrow().contains_key(&partition.group)
     }
 

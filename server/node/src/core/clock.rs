@@ -1,19 +1,19 @@
 //! A core's view of cluster time, which [`crate::clock_sync`] sets.
 
-use millpond_runtime::{Nanos, Rt};
+use millpond_runtime::{Nanos, Rt, Runtime};
 use std::cell::Cell;
 
 /// Cluster time. Advances with the monotonic clock between updates.
-pub struct Clock<R: Rt> {
-    rt: R,
+pub struct Clock {
+    rt: Runtime,
     /// The time of the cluster, in milliseconds since 1970, at a time of the monotonic clock.
     known: Cell<Option<(i64, Nanos)>>,
     /// Whether that time may be far ahead, so that nothing may expire by it.
     is_doubted: Cell<bool>,
 }
 
-impl<R: Rt> Clock<R> {
-    pub(super) fn new(rt: R) -> Self {
+impl Clock {
+    pub(super) fn new(rt: Runtime) -> Self {
         Self { rt, known: Cell::new(None), is_doubted: Cell::new(false) }
     }
 

@@ -5,7 +5,7 @@
 use crate::{failure::not_owner, internal_topic::append_records, partition::Partition};
 use millpond_coordinator::{Commit, Coordinator};
 use millpond_metadata::keyed::Record;
-use millpond_runtime::{Offset, Rt, Term};
+use millpond_runtime::{Offset, Rt, Runtime, Term};
 use millpond_wire::messages::{Code, CommitOffsetsReply, Failure};
 use std::{
     cell::{Cell, RefCell},
@@ -63,17 +63,13 @@ impl CoordinatorHandle {
     }
 
     /// Whether this node still leads the coordinator's partition in that term.
-    pub(crate) fn is_current<R: Rt>(&self, here: &Partition<R>) -> bool {
+    pub(crate) fn is_current(&self, here: &Partition) -> bool {
         here.serves().is_ok_and(|term| term == self.term)
     }
 
     /// Appends coordinator records as one batch without waiting; [`Self::wait_applied`] applies
     /// them.
-    pub(crate) fn append<R: Rt>(
-        &self,
-        here: &Partition<R>,
-        records: Vec<Record>,
-    ) -> Result<(), Failure> {
+    pub(crate) fn append(&self, here: &Partition, records: Vec<Record>) -> Result<(), Failure> {
         if records.is_empty() {
             return Ok(());
         }
@@ -87,7 +83,7 @@ impl CoordinatorHandle {
     }
 
     /// Waits until all records appended so far are committed, and applies them.
-    pub(crate) async fn wait_applied<R: Rt>(&self, here: &Partition<R>) -> Result<(), Failure> {
+    pub(crate) async fn wait_applied(&self, here: &Partition) -> Result<(), Failure> {
         let Some(last) = self.unapplied.borrow().back().map(|(offset, _)| *offset) else {
             return Ok(());
         };
@@ -109,7 +105,7 @@ impl CoordinatorHandle {
     }
 
     /// Applies the appended records below the offset `committed`.
-    pub(crate) fn apply_until<R: Rt>(&self, rt: &R, committed: Offset) {
+    pub(crate) fn apply_until(&self, rt: &Runtime, committed: Offset) {
         let mut unapplied = self.unapplied.borrow_mut();
         while unapplied.front().is_some_and(|(offset, _)| *offset < committed) {
             let records = unapplied.pop_front().map(|(_, records)| records).unwrap_or_default();
@@ -126,9 +122,9 @@ impl CoordinatorHandle {
     }
 
     /// Appends a just-validated commit and waits until it is durable.
-    pub(crate) async fn write_offset_commit<R: Rt>(
+    pub(crate) async fn write_offset_commit(
         &self,
-        here: &Partition<R>,
+        here: &Partition,
         Commit { records, reply }: Commit,
     ) -> Result<CommitOffsetsReply, Failure> {
         self.append(here, records.clone())?;
@@ -138,7 +134,7 @@ impl CoordinatorHandle {
     }
 
     /// Appends pending group changes and waits until they and all earlier records are durable.
-    pub(crate) async fn persist_changes<R: Rt>(&self, here: &Partition<R>) -> Result<(), Failure> {
+    pub(crate) async fn persist_changes(&self, here: &Partition) -> Result<(), Failure> {
         self.coordinator.borrow_mut().write_changed(|records| self.append(here, records))?;
         self.wait_applied(here).await
     }

@@ -3,18 +3,18 @@
 use millpond_log::Log;
 use millpond_metadata::catalog::{LogDirId, META_GROUP};
 use millpond_raft::{Counters, Driver, RaftConfig, ReplicaCounts};
-use millpond_runtime::{NodeId, Rt};
+use millpond_runtime::{NodeId, Rt, Runtime};
 use std::collections::BTreeMap;
 
 /// The log and the Raft driver of each of a core's log directories.
-pub struct LogDirs<R: Rt> {
-    dirs: BTreeMap<LogDirId, (Log<R>, Driver<R>)>,
+pub struct LogDirs {
+    dirs: BTreeMap<LogDirId, (Log, Driver)>,
 }
 
-impl<R: Rt> LogDirs<R> {
+impl LogDirs {
     /// Starts a Raft driver on each log.
-    pub(super) fn start(rt: &R, logs: BTreeMap<LogDirId, Log<R>>, raft: &RaftConfig) -> Self {
-        let start = |(id, log): (LogDirId, Log<R>)| {
+    pub(super) fn start(rt: &Runtime, logs: BTreeMap<LogDirId, Log>, raft: &RaftConfig) -> Self {
+        let start = |(id, log): (LogDirId, Log)| {
             let config = RaftConfig { seed: rt.rand(), ..raft.clone() };
             let driver = Driver::start(rt.clone(), log.clone(), config);
             (id, (log, driver))
@@ -23,26 +23,26 @@ impl<R: Rt> LogDirs<R> {
     }
 
     /// Returns the log of a directory if this core owns it.
-    pub fn log(&self, id: LogDirId) -> Option<&Log<R>> {
+    pub fn log(&self, id: LogDirId) -> Option<&Log> {
         self.dirs.get(&id).map(|(log, _)| log)
     }
 
     /// Returns the Raft driver of a directory if this core owns it.
-    pub fn driver(&self, id: LogDirId) -> Option<&Driver<R>> {
+    pub fn driver(&self, id: LogDirId) -> Option<&Driver> {
         self.dirs.get(&id).map(|(_, driver)| driver)
     }
 
     /// All logs of this core.
-    pub fn logs(&self) -> impl Iterator<Item = &Log<R>> {
+    pub fn logs(&self) -> impl Iterator<Item = &Log> {
         self.dirs.values().map(|(log, _)| log)
     }
 
     /// All Raft drivers of this core.
-    pub fn drivers(&self) -> impl Iterator<Item = &Driver<R>> {
+    pub fn drivers(&self) -> impl Iterator<Item = &Driver> {
         self.dirs.values().map(|(_, driver)| driver)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (LogDirId, &Log<R>, &Driver<R>)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (LogDirId, &Log, &Driver)> {
         self.dirs.iter().map(|(id, (log, driver))| (*id, log, driver))
     }
 

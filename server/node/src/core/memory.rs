@@ -5,7 +5,7 @@ use crate::{
     config::MemoryPlan,
 };
 use millpond_log::Log;
-use millpond_runtime::{Rt, SchedulingClass};
+use millpond_runtime::{Rt, Runtime, SchedulingClass};
 use std::cell::Cell;
 
 /// Memory for in-flight requests, divided according to a [`MemoryPlan`].
@@ -35,10 +35,10 @@ impl Memory {
     }
 
     /// Gives documents their memory, as [`MemoryPlan`] describes. Only the first call has an effect.
-    pub(super) fn share_with_documents<'a, R: Rt>(
+    pub(super) fn share_with_documents<'a>(
         &self,
-        rt: &R,
-        logs: impl Iterator<Item = &'a Log<R>>,
+        rt: &Runtime,
+        logs: impl Iterator<Item = &'a Log>,
     ) {
         if !self.has_documents.replace(true) {
             logs.for_each(Log::halve_tail);

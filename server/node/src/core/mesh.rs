@@ -15,24 +15,24 @@ use tokio::sync::oneshot;
 /// Maximum queued calls per core; further callers wait.
 pub const DEPTH: usize = 1024;
 
-type Job<R> = Box<dyn FnOnce(Rc<Core<R>>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
+type Job = Box<dyn FnOnce(Rc<Core>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
 /// A request from one core to another.
-pub enum Call<R: Rt> {
+pub enum Call {
     /// Run a job on the target core.
-    Run(Job<R>),
+    Run(Job),
     /// Append a batch.
     Append(ForwardedAppend),
 }
 
 /// The senders to the call queues of all cores.
-pub(crate) struct Mesh<R: Rt> {
+pub(crate) struct Mesh {
     this_core: CoreId,
-    senders: Vec<Sender<Call<R>>>,
+    senders: Vec<Sender<Call>>,
 }
 
-impl<R: Rt> Mesh<R> {
-    pub(super) fn new(this_core: CoreId, senders: Vec<Sender<Call<R>>>) -> Self {
+impl Mesh {
+    pub(super) fn new(this_core: CoreId, senders: Vec<Sender<Call>>) -> Self {
         Self { this_core, senders }
     }
 
@@ -46,12 +46,12 @@ impl<R: Rt> Mesh<R> {
     }
 
     /// Queues a call on another core, waiting while its queue is full.
-    pub(crate) async fn send(&self, to: CoreId, call: Call<R>) -> Result<(), CoreStopped> {
+    pub(crate) async fn send(&self, to: CoreId, call: Call) -> Result<(), CoreStopped> {
         self.senders[usize::from(to.0)].send(call).await.map_err(|_| CoreStopped)
     }
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Runs `call` on any core and waits for its result. The call runs to completion even if this
     /// future is dropped.
     pub async fn at<T, F>(

@@ -13,7 +13,7 @@ use millpond_runtime::{CoreId, FxHashMap, GroupId, Rt};
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
 
 /// Routing entry of one partition, for the hot path.
-pub struct PartitionRoute<R: Rt> {
+pub struct PartitionRoute {
     /// Its log.
     pub group: GroupId,
     /// The core that owns it.
@@ -21,7 +21,7 @@ pub struct PartitionRoute<R: Rt> {
     /// Whether this node has it, or a replica of it.
     pub is_local: bool,
     /// The partition, if this core owns it.
-    pub here: Option<Rc<Partition<R>>>,
+    pub here: Option<Rc<Partition>>,
     /// Whether `min.insync.replicas` exceeds the replication factor.
     pub lacks_replicas: bool,
 }
@@ -36,7 +36,7 @@ pub struct CollectionRoute {
 }
 
 /// Routing entry of one topic, for the hot path.
-pub struct Route<R: Rt> {
+pub struct Route {
     /// Whether the topic is internal, and so read-only for clients.
     pub internal: bool,
     /// Whether a collection may still replace the topic, so that it must accept no records.
@@ -48,27 +48,27 @@ pub struct Route<R: Rt> {
     /// Validation rules for produced batches.
     pub accepts: ProduceRules,
     /// Routing entries, indexed by partition number.
-    pub partitions: Vec<PartitionRoute<R>>,
+    pub partitions: Vec<PartitionRoute>,
 }
 
 /// Finds partitions by group and routes by topic name.
-pub(crate) struct PartitionTable<R: Rt> {
+pub(crate) struct PartitionTable {
     node_id: u64,
     /// Partitions owned by this core.
-    owned: RefCell<FxHashMap<GroupId, Rc<Partition<R>>>>,
-    routes: RefCell<BTreeMap<String, Rc<Route<R>>>>,
+    owned: RefCell<FxHashMap<GroupId, Rc<Partition>>>,
+    routes: RefCell<BTreeMap<String, Rc<Route>>>,
 }
 
-impl<R: Rt> PartitionTable<R> {
+impl PartitionTable {
     pub(super) fn new(node_id: u64) -> Self {
         Self { node_id, owned: RefCell::default(), routes: RefCell::default() }
     }
 
-    pub(super) fn get(&self, group: GroupId) -> Option<Rc<Partition<R>>> {
+    pub(super) fn get(&self, group: GroupId) -> Option<Rc<Partition>> {
         self.owned.borrow().get(&group).cloned()
     }
 
-    pub(super) fn route(&self, topic: &str) -> Option<Rc<Route<R>>> {
+    pub(super) fn route(&self, topic: &str) -> Option<Rc<Route>> {
         self.routes.borrow().get(topic).cloned()
     }
 
@@ -123,7 +123,7 @@ impl<R: Rt> PartitionTable<R> {
         &self,
         name: &str,
         catalog: &Catalog,
-        log_dirs: &LogDirs<R>,
+        log_dirs: &LogDirs,
         owner: impl Fn(LogDirId) -> CoreId,
     ) {
         let before = self.routes.borrow_mut().remove(name);
@@ -151,13 +151,13 @@ impl<R: Rt> PartitionTable<R> {
         &self,
         catalog: &Catalog,
         topic: &Topic,
-        log_dirs: &LogDirs<R>,
+        log_dirs: &LogDirs,
         owner: impl Fn(LogDirId) -> CoreId,
-    ) -> Route<R> {
+    ) -> Route {
         let mut owned = self.owned.borrow_mut();
         let places = (0..).zip(&topic.partitions).map(|(number, p)| {
             let (log, driver) = (log_dirs.log(p.log_dir), log_dirs.driver(p.log_dir));
-            let has_meta_log = |log: &Log<R>| p.group == META_GROUP && log.state(p.group).is_some();
+            let has_meta_log = |log: &Log| p.group == META_GROUP && log.state(p.group).is_some();
             let is_local =
                 p.hosting_on(self.node_id) != Hosting::Elsewhere || log.is_some_and(has_meta_log);
             let here = log.zip(driver).filter(|_| is_local).map(|(log, driver)| {

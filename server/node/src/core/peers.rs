@@ -11,7 +11,7 @@ use crate::{
 };
 use millpond_metadata::catalog::{DiskGeneration, LogDirId, Node};
 use millpond_raft::{Driver, link, wire::Handshake};
-use millpond_runtime::{CoreId, NodeId, Rt};
+use millpond_runtime::{CoreId, NodeId, Rt, Runtime};
 use millpond_wire::{
     frame::Frame,
     messages::{Code, Failure, Kind},
@@ -29,8 +29,8 @@ use std::{
 const CONNECTIONS: usize = 4;
 
 /// A core's peers and its connections to them.
-pub struct Peers<R: Rt> {
-    rt: R,
+pub struct Peers {
+    rt: Runtime,
     identity: Identity,
     shared: Arc<Shared>,
     /// All other nodes. Raft links look up their address here before each dial.
@@ -40,8 +40,8 @@ pub struct Peers<R: Rt> {
     remotes: RefCell<BTreeMap<NodeId, Vec<Rc<Remote>>>>,
 }
 
-impl<R: Rt> Peers<R> {
-    pub(super) fn new(rt: R, identity: Identity, shared: Arc<Shared>) -> Self {
+impl Peers {
+    pub(super) fn new(rt: Runtime, identity: Identity, shared: Arc<Shared>) -> Self {
         Self {
             rt,
             identity,
@@ -63,7 +63,7 @@ impl<R: Rt> Peers<R> {
     }
 
     /// Sets the cluster's nodes and opens Raft links to new peers.
-    pub(crate) fn set(&self, nodes: Vec<(u64, Node)>, log_dirs: &LogDirs<R>) {
+    pub(crate) fn set(&self, nodes: Vec<(u64, Node)>, log_dirs: &LogDirs) {
         *self.nodes.borrow_mut() =
             nodes.into_iter().filter(|(id, _)| *id != self.identity.node_id).collect();
         if self.rt.core() == CoreId(0) {
@@ -79,7 +79,7 @@ impl<R: Rt> Peers<R> {
         }
     }
 
-    fn open_link(&self, driver: &Driver<R>, log_dir: u32, to: NodeId) {
+    fn open_link(&self, driver: &Driver, log_dir: u32, to: NodeId) {
         let (nodes, shared, rt) =
             (Rc::clone(&self.nodes), Arc::clone(&self.shared), self.rt.clone());
         let (cluster, from) = (self.identity.cluster_id, NodeId(self.identity.node_id));

@@ -12,7 +12,7 @@ use millpond_batch::{
     Validation,
 };
 use millpond_metadata::catalog::TopicSettings;
-use millpond_runtime::Rt;
+use millpond_runtime::{Rt, Runtime};
 use millpond_telemetry::metrics::RefusedRecords;
 use std::cell::RefCell;
 
@@ -72,7 +72,7 @@ impl Validator {
     /// Validates a received batch and corrects its header.
     pub(crate) async fn validate(
         &self,
-        rt: &impl Rt,
+        rt: &Runtime,
         now_ms: i64,
         accepts: ProduceRules,
         batch: &mut BytesMut,
@@ -96,7 +96,7 @@ impl Validator {
 
     async fn validate_in_steps(
         &self,
-        rt: &impl Rt,
+        rt: &Runtime,
         rules: Rules,
         batch: &[u8],
         scratch: &mut Scratch,

@@ -15,7 +15,7 @@ use millpond_query::{
     pipeline::Step,
     request::{Request, Requester, Response},
 };
-use millpond_runtime::{Nanos, Rt};
+use millpond_runtime::Nanos;
 use millpond_shard::{CommitTime, ReadConcern, Scanned};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -293,10 +293,7 @@ impl Cursor {
     }
 
     /// Repeats a step that was deferred. If this fails or is cancelled, the cursor is unusable.
-    pub(crate) async fn step_on_pool<R: Rt>(
-        &mut self,
-        evaluator: Evaluator<'_, R>,
-    ) -> Result<(), Error> {
+    pub(crate) async fn step_on_pool(&mut self, evaluator: Evaluator<'_>) -> Result<(), Error> {
         self.charge_running()?;
         let mut pipeline = self.pipeline.take().expect("only a pipeline defers a step");
         pipeline.context().set_effort(Effort::Full);

@@ -10,7 +10,7 @@ use millpond_metadata::catalog::{AccountChange, Catalog};
 use millpond_query::Code;
 use millpond_runtime::Rt;
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Reads a catalog that has every change that was acknowledged before the call.
     pub async fn read_catalog<T>(self, read: impl FnOnce(&Catalog) -> T) -> Result<T> {
         self.catch_up().await?;

@@ -80,7 +80,7 @@ pub(super) enum Progress {
     Exhausted,
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Computes the next batch, without its cursor id. After an error the cursor is unusable.
     pub(super) async fn next_batch(
         self,
@@ -156,8 +156,8 @@ impl<R: Rt> Documents<'_, R> {
     }
 }
 
-struct BatchBuilder<'a, R: Rt> {
-    docs: Documents<'a, R>,
+struct BatchBuilder<'a> {
+    docs: Documents<'a>,
     cursor: &'a mut Cursor,
     limits: Limits,
     /// Covers the results and the cursor's page.
@@ -174,7 +174,7 @@ struct BatchBuilder<'a, R: Rt> {
     first_round: Option<Nanos>,
 }
 
-impl<R: Rt> BatchBuilder<'_, R> {
+impl BatchBuilder<'_> {
     async fn fill(&mut self) -> Result<Progress> {
         self.cursor.admit().await;
         self.cursor.charge_running()?;

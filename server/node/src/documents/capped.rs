@@ -62,7 +62,7 @@ impl Query {
     }
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Computes the next batch of a cursor with `awaitData`. Waits until that is not empty.
     pub(super) async fn await_batch(
         self,

@@ -40,15 +40,15 @@ pub(super) enum Demand {
 
 /// The collections that a command has closed. Those that still have their names when this is
 /// dropped are reopened.
-pub(super) struct Closing<R: Rt> {
-    core: Rc<Core<R>>,
+pub(super) struct Closing {
+    core: Rc<Core>,
     /// The collections in the order in which they were added.
     pub(super) all: Vec<Closed>,
     /// A commit time that none of their changes exceeds, and that the clock has passed.
     pub(super) time: CommitTime,
 }
 
-impl<R: Rt> Drop for Closing<R> {
+impl Drop for Closing {
     fn drop(&mut self) {
         let catalog = self.core.catalog.borrow();
         let remains = |it: &&Closed| {
@@ -66,14 +66,14 @@ impl<R: Rt> Drop for Closing<R> {
     }
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Closes collections for the change that `plan` makes of them. Closes none if the catalog
     /// would refuse that change.
     pub(super) async fn close(
         self,
         targets: &[(&Target, Demand)],
         plan: impl Fn(&[Closed], CommitTime) -> CollectionChange,
-    ) -> Result<Closing<R>> {
+    ) -> Result<Closing> {
         self.catch_up().await?;
         let all = Vec::from_iter(targets.iter().map(|(target, _)| self.about_to_close(target)));
         {

@@ -35,7 +35,7 @@ const COMMIT_POLL: Duration = Duration::from_millis(5);
 /// How long a shard waits for a router to confirm that a transaction is still open.
 const ROUTER_WITHIN: Duration = Duration::from_secs(1);
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Commits a transaction, and returns its commit time. It can be repeated, on any node.
     ///
     /// # Errors
@@ -278,7 +278,7 @@ fn forgotten(why: &str) -> Error {
     Error::new(Code::INCOMPLETE_TRANSACTION_HISTORY, format!("the outcome is unknown: {why}"))
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// The task that commits a transaction. It reports the outcome as soon as that is durable.
     async fn commit(
         self: Rc<Self>,
@@ -342,7 +342,7 @@ impl<R: Rt> Core<R> {
         id: TransactionId,
         Effects { mut participants, mut unconfirmed, carrier, events, offsets, memory, .. }: Effects,
         publisher: Option<Publisher>,
-    ) -> (Manifest, impl Sized + use<R>) {
+    ) -> (Manifest, impl Sized + use<>) {
         participants.extend(carrier.filter(|_| participants.is_empty()));
         unconfirmed.extend(carrier);
         unconfirmed.retain(|shard| !participants.contains(shard));

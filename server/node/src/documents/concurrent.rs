@@ -1,6 +1,6 @@
 //! Runs the requests of one command to several shards at the same time, within its own task.
 
-use millpond_runtime::Rt;
+use millpond_runtime::{Rt, Runtime};
 use std::{
     collections::VecDeque,
     future::poll_fn,
@@ -17,7 +17,7 @@ pub(super) const IN_FLIGHT_MAX: usize = 16;
 
 /// Returns the outputs of `futures` in their order. The first error cancels the others.
 pub(crate) async fn try_join_all<T, E>(
-    rt: &impl Rt,
+    rt: &Runtime,
     futures: impl IntoIterator<Item = impl Future<Output = Result<T, E>>>,
 ) -> Result<Vec<T>, E> {
     let mut waiting = futures.into_iter().map(Box::pin).enumerate();
@@ -36,7 +36,7 @@ pub(crate) async fn try_join_all<T, E>(
 
 /// Runs `futures` until one returns true, or all have ended. That cancels the others.
 pub(crate) async fn run_until_true(
-    rt: &impl Rt,
+    rt: &Runtime,
     futures: impl IntoIterator<Item = impl Future<Output = bool>>,
 ) {
     let futures = futures.into_iter().map(|it| async { if it.await { Err(()) } else { Ok(()) } });

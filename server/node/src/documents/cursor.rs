@@ -53,7 +53,7 @@ pub enum Sessions {
     OfUsers(Vec<String>),
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Runs a query up to its first batch, and opens a cursor if there may be more. A query with an
     /// output runs to its end and returns nothing.
     pub async fn open(self, mut query: Query, options: CursorOptions) -> Result<Batch> {
@@ -167,7 +167,7 @@ impl<R: Rt> Documents<'_, R> {
         if usize::from(id.core().0) >= self.core.cores() {
             return Ok(false);
         }
-        let kill = move |core: Rc<Core<R>>| async move { core.router.cursors.kill(id, &user) };
+        let kill = move |core: Rc<Core>| async move { core.router.cursors.kill(id, &user) };
         Ok(self.core.at(id.core(), kill).await??)
     }
 
@@ -184,7 +184,7 @@ impl<R: Rt> Documents<'_, R> {
         });
         for id in self.core.core_ids() {
             let is_killed = Arc::clone(&is_killed);
-            let kill = async move |core: Rc<Core<R>>| {
+            let kill = async move |core: Rc<Core>| {
                 let is_owner = |it: &Owner| it.session.is_some_and(|id| is_killed(&id, &it.user));
                 core.router.cursors.kill_where(is_owner);
                 core.activity.end_sessions(&*is_killed);
@@ -212,7 +212,7 @@ impl<R: Rt> Documents<'_, R> {
     }
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Computes the next batch of a cursor of this core.
     async fn continue_cursor(self: Rc<Self>, request: GetMore) -> Result<Batch> {
         let GetMore { id, owner, documents_max, bytes_max, time_left, wait } = request;

@@ -35,7 +35,7 @@ pub struct Created {
     pub is_new: bool,
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Creates a collection unless it exists. Fails if a plain topic has its name.
     pub async fn create(self, namespace: &Namespace, options: &Document) -> Result<Created> {
         let uuid = self.new_uuid();

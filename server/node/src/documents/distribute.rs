@@ -34,7 +34,7 @@ enum Route {
     Best(Vec<u32>, Modify),
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Executes a write on a collection with the shard key `pattern`. Returns `None` if the
     /// collection was dropped or renamed before the write had any effect.
     pub(super) async fn distribute(
@@ -72,8 +72,8 @@ impl<R: Rt> Documents<'_, R> {
 }
 
 /// A write in progress. Its methods return `None` once the collection is gone.
-struct Rounds<'a, R: Rt> {
-    docs: Documents<'a, R>,
+struct Rounds<'a> {
+    docs: Documents<'a>,
     target: &'a Target,
     key: ShardKey,
     pattern: Document,
@@ -89,7 +89,7 @@ struct Rounds<'a, R: Rt> {
     was_served: bool,
 }
 
-impl<R: Rt> Rounds<'_, R> {
+impl Rounds<'_> {
     async fn run(&mut self) -> Result<Option<()>> {
         for (position, statement) in self.write.statements.iter().enumerate() {
             self.docs.core.rt.yield_if_needed().await;

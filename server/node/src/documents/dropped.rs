@@ -76,7 +76,7 @@ impl Dropped {
     }
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Returns the dropped collections of all databases, the oldest first.
     pub async fn dropped(self) -> Result<Vec<Dropped>> {
         self.catch_up().await.map(|()| self.known_dropped())
@@ -180,7 +180,7 @@ impl<R: Rt> Documents<'_, R> {
 }
 
 /// Starts the task that purges dropped collections. Call it on one core of the node.
-pub(crate) fn start_purging<R: Rt>(core: &Rc<Core<R>>) {
+pub(crate) fn start_purging(core: &Rc<Core>) {
     let (rt, weak) = (core.rt.clone(), Rc::downgrade(core));
     core.rt.spawn("purge collections", SchedulingClass::Background, async move {
         let (caller, mut has_warned) = (Caller::default(), false);

@@ -69,7 +69,7 @@ impl Destination {
     }
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Prepares the caller's transaction for events to a topic. Fails if the topic does not exist.
     pub async fn destination(self, name: &str) -> Result<Destination> {
         let transaction = self.open_transaction()?;

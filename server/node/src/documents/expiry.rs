@@ -13,7 +13,7 @@ use std::{rc::Rc, time::Duration};
 const OPTION: &str = "expireAfterSeconds";
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Starts the task that deletes expired documents. Call it on one core of the node.
     pub(crate) fn expire_collections(self: &Rc<Self>) {
         let (rt, core) = (self.rt.clone(), Rc::downgrade(self));
@@ -44,7 +44,7 @@ impl<R: Rt> Core<R> {
     }
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     async fn expire(self, namespace: &Namespace) -> Result<()> {
         let Some(target) = self.resolve(namespace).await? else { return Ok(()) };
         let options = options_of(&target.collection);

@@ -27,7 +27,7 @@ use std::cell::Cell;
 /// Size of the pages that are read at once. Beyond it they are discarded, and read again later.
 const ROUND_BYTES_MAX: usize = 8 << 20;
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Extends a query's scan of one shard to several, each with its own plan if there is a
     /// `selection`. What the shards take over of `stages` is removed from the pipeline.
     pub(super) async fn spread(

@@ -17,7 +17,7 @@ use millpond_shard::{
     indexes::{IndexCommand, IndexStatus},
 };
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Returns the indexes of a collection, without that on `_id`; `None` if it does not exist.
     /// Sizes and accesses are the sums of all shards.
     pub async fn indexes(self, namespace: &Namespace) -> Result<Option<Vec<IndexStatus>>> {

@@ -33,13 +33,13 @@ pub struct LinkCounts {
     pub idle: BTreeMap<NodeId, u64>,
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Returns the commands that this node has routed to one namespace, or to each.
     pub async fn usage(self, only: Option<&str>) -> Result<BTreeMap<String, Usage>> {
         let mut sums = BTreeMap::<String, Usage>::new();
         for id in self.core.core_ids() {
             let only = only.map(str::to_owned);
-            let read = async move |core: Rc<Core<R>>| core.activity.usage(only.as_deref());
+            let read = async move |core: Rc<Core>| core.activity.usage(only.as_deref());
             for (namespace, usage) in self.core.at(id, read).await? {
                 sums.entry(namespace).or_default().add(&usage);
             }
@@ -68,7 +68,7 @@ impl<R: Rt> Documents<'_, R> {
     }
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Returns up to `count_max` idle cursors of this core.
     #[must_use]
     pub fn idle_cursors(&self, count_max: usize) -> Vec<IdleCursor> {

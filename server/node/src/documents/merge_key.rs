@@ -8,7 +8,6 @@ use super::{
 use millpond_bson::{Document, DocumentBuilder, ValueRef, doc};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::Code;
-use millpond_runtime::Rt;
 use millpond_shard::{Action, Modify};
 
 const ON_NULL: Code = Code(51132);
@@ -25,7 +24,7 @@ pub(super) struct MergeKey {
     has_unique_indexes: bool,
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Fails unless a unique index of `into` has exactly these fields and this collation.
     pub(super) async fn merge_key(
         self,

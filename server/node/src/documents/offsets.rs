@@ -47,7 +47,7 @@ pub enum OffsetOutcome {
     TopicDeleted,
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Makes the caller's transaction commit `processed.end` as a group's offset in a partition.
     ///
     /// # Errors

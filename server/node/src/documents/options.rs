@@ -13,10 +13,9 @@ use millpond_metadata::catalog::{
     Alter, Collection, CollectionChange, Namespace, OPTIONS_BYTES_MAX,
 };
 use millpond_query::{Code, Pipeline, pipeline::Source};
-use millpond_runtime::Rt;
 use millpond_shard::rules::{self, Validator};
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Fails unless the validator, or the definition of a view, in these options is valid.
     ///
     /// `authorize` receives the full names of the collections that a view reads.

@@ -31,7 +31,7 @@ const OUT_TO_OTHER_KIND: Code = Code(7_268_700);
 const COMMAND_FAILED: Code = Code(125);
 const OUT_TO_OTHER_SERIES: Code = Code(7_406_103);
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Runs a cursor to its end and writes its results. Returns an empty batch.
     pub(super) async fn write_output(self, cursor: &mut Cursor, into: &Namespace) -> Result<Batch> {
         let written = match cursor.pipeline().and_then(Pipeline::sink).cloned() {
@@ -118,15 +118,15 @@ impl<R: Rt> Documents<'_, R> {
 type Candidate = (Document, Option<Error>);
 
 /// Writes batches of results to one collection.
-struct Writer<'a, R: Rt> {
-    docs: Documents<'a, R>,
+struct Writer<'a> {
+    docs: Documents<'a>,
     recipient: Recipient<'a>,
     transaction: TransactionId,
     progress: Progress,
 }
 
-impl<'a, R: Rt> Writer<'a, R> {
-    fn new(docs: Documents<'a, R>, recipient: Recipient<'a>) -> Self {
+impl<'a> Writer<'a> {
+    fn new(docs: Documents<'a>, recipient: Recipient<'a>) -> Self {
         let session = SessionId { uuid: docs.new_uuid(), ..SessionId::default() };
         Self {
             docs,

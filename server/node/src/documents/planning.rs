@@ -9,10 +9,9 @@ use super::{
 use crate::cursors::Input;
 use millpond_bson::{Document, DocumentBuilder, key::Direction};
 use millpond_query::{Pipeline, Sort, plan::Hint};
-use millpond_runtime::Rt;
 use millpond_shard::{Operation, Order, PlanRequest, Response, ScanFilter};
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Makes a query that has not started follow its shard's plan. Removes the pipeline's sort if
     /// the plan provides it.
     pub(super) async fn follow_plan(

@@ -19,7 +19,7 @@ const DROPPED_WAIT: Duration = Duration::from_secs(5);
 /// The most results that a core remembers. It then forgets all, and asks again.
 const REMEMBERED_MAX: usize = 4096;
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Fails if a collection that had `name` before `present` has executed some of the write.
     pub(super) async fn check_predecessors(
         self,

@@ -193,7 +193,7 @@ impl Query {
     }
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Plans a find. A missing collection is empty.
     pub async fn find(
         self,

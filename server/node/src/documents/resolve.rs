@@ -74,7 +74,7 @@ impl Target {
     }
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Returns the collection of this name, if it exists.
     pub async fn collection(self, namespace: &Namespace) -> Result<Option<Arc<Collection>>> {
         Ok(self.resolve(namespace).await?.map(|target| target.collection))

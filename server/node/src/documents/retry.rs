@@ -25,11 +25,7 @@ impl Retries {
     }
 
     /// Waits for the next attempt; the second follows at once. Returns `error` if there is none.
-    pub(super) async fn pause<R: Rt>(
-        &mut self,
-        core: &Core<R>,
-        error: DocumentError,
-    ) -> Result<()> {
+    pub(super) async fn pause(&mut self, core: &Core, error: DocumentError) -> Result<()> {
         let DocumentError::Unavailable { maybe_applied, .. } = &error else { return Err(error) };
         self.maybe_applied |= maybe_applied;
         let now = core.rt.mono();

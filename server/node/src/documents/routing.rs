@@ -20,7 +20,7 @@ use millpond_shard::{
 };
 use std::rc::Rc;
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Executes an operation at the leader of a shard. Returns `None` if the collection
     /// was dropped or renamed before the operation had any effect.
     ///
@@ -202,7 +202,7 @@ impl<R: Rt> Documents<'_, R> {
     }
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Executes a request on this node's replica, on the core that owns it.
     pub(super) async fn execute_on_this_node(
         self: &Rc<Self>,

@@ -5,10 +5,9 @@ use crate::cursors::List;
 use millpond_bson::{Document, ValueRef, doc};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{text::TextIndex, vector::VectorIndex};
-use millpond_runtime::Rt;
 use millpond_shard::indexes::{IndexCommand, IndexStatus};
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Returns the specifications of the text and vector indexes that a query can use.
     pub(super) async fn search_indexes(self, target: Option<&Target>) -> Result<Vec<Document>> {
         let first = target.filter(|target| !target.is_view()).map(|target| target.shard(0));

@@ -22,7 +22,7 @@ use std::{convert::Infallible, rc::Rc, time::Duration};
 /// Time within which the rest of a handshake must arrive.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Executes the requests of a call link until it ends, and returns the reason. `received` holds
     /// its first bytes. The caller has authenticated the peer, and runs [`Channel::send_to`].
     pub async fn serve_call_link(
@@ -80,7 +80,7 @@ impl<R: Rt> Core<R> {
     }
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Returns the encoded response and, if that is large, its memory.
     async fn respond(self, call: Call) -> (Bytes, Option<MemoryPermit>) {
         match call {

@@ -29,7 +29,7 @@ use std::sync::Arc;
 const SHARDS_DEFAULT_MIN: usize = 4;
 const SHARDS_DEFAULT_MAX: usize = 256;
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Shards a collection that is missing or empty by the key `pattern`. Succeeds without a change
     /// if it is already sharded in this way.
     pub async fn shard_collection(

@@ -20,7 +20,7 @@ use millpond_query::{
     Code, Error, Result,
     request::{BLOCK_BYTES_MAX, BlockId, Response},
 };
-use millpond_runtime::{File, IoBuf, IoError, Open, Rt, SchedulingClass};
+use millpond_runtime::{AnyFile, File, IoBuf, IoError, Open, Rt, Runtime, SchedulingClass};
 use std::path::PathBuf;
 use tokio::sync::mpsc;
 
@@ -30,7 +30,7 @@ const SLOT_BYTES: usize = HEADER_BYTES + BLOCK_BYTES_MAX;
 /// A file reserves space for this many slots at a time.
 const GROWTH_SLOTS: u32 = 16;
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Whether the disk has room for what takes `bytes` in memory.
     pub(super) async fn has_room_to_spill(self, bytes: usize) -> bool {
         let disk = self.core.disk_space().await;
@@ -58,7 +58,7 @@ impl<R: Rt> Documents<'_, R> {
     }
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Removes the temporary files of an earlier run. Call it before the node serves clients.
     pub(crate) async fn remove_spill_files(&self) {
         let directory = self.config.data.join(DIRECTORY);
@@ -71,13 +71,13 @@ impl<R: Rt> Core<R> {
     }
 }
 
-struct Slots<R: Rt> {
-    rt: R,
+struct Slots {
+    rt: Runtime,
     directory: PathBuf,
     path: PathBuf,
     exists: bool,
     /// `None` while the cursor is idle.
-    file: Option<R::File>,
+    file: Option<AnyFile>,
     /// The number of slots in the file.
     count: u32,
     /// The slots whose block was read.
@@ -86,7 +86,7 @@ struct Slots<R: Rt> {
     reserve_bytes: u64,
 }
 
-impl<R: Rt> Slots<R> {
+impl Slots {
     async fn serve(mut self, mut jobs: mpsc::Receiver<SpillJob>) {
         while let Some(job) = jobs.recv().await {
             let Some((operation, result)) = job else {
@@ -107,7 +107,7 @@ impl<R: Rt> Slots<R> {
         }
     }
 
-    async fn open(&mut self) -> Result<&R::File> {
+    async fn open(&mut self) -> Result<&AnyFile> {
         if self.file.is_none() {
             if !self.exists {
                 self.rt.create_dir_all(&self.directory).await.map_err(failed)?;

@@ -19,7 +19,7 @@ pub(super) struct Staging {
     _in_use: oneshot::Sender<()>,
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Creates a collection that is like `model`, except for its name.
     pub(super) async fn create_staging(self, model: Collection) -> Result<Staging> {
         let name = format!("{}-{:032x}", self.this_node(), u128::from_be_bytes(self.new_uuid()));
@@ -36,7 +36,7 @@ impl<R: Rt> Documents<'_, R> {
     }
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Starts to drop the staging collections of this node and of removed nodes. Call it before the
     /// node serves clients.
     pub(crate) fn drop_abandoned_staging(self: &Rc<Self>) {

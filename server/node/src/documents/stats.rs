@@ -14,7 +14,7 @@ use millpond_shard::{
     CommitTime, Operation, ReadConcern, Response, Totals, indexes::IndexStatus, rules::Rules,
 };
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Returns the number and the size of a collection's documents; `None` if it does not exist.
     pub async fn totals(self, namespace: &Namespace) -> Result<Option<Totals>> {
         Ok(self.read_totals(namespace, ReadConcern::Committed).await?.map(|(totals, _)| totals))

@@ -12,10 +12,9 @@ use crate::cursors::{Cursor, OpenSubquery, Position};
 use millpond_bson::{Array, doc};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{Code, Error, request::Subquery};
-use millpond_runtime::Rt;
 use millpond_shard::ReadConcern;
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Plans a subquery that the pipeline of `outer` has requested.
     pub(super) async fn plan_subquery(
         self,

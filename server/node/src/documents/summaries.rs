@@ -31,7 +31,7 @@ pub struct Computed<T> {
     pub permit: Option<MemoryPermit>,
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Counts the results of a find. Without a filter this reads no documents.
     pub async fn count(
         self,

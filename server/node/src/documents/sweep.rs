@@ -16,7 +16,7 @@ const EXPIRE_MS_MAX: u32 = 5_000;
 /// The same for completing an index, whose search for duplicates starts again with each request.
 const RESUME_MS_MAX: u32 = 600_000;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Starts the task that sweeps the shards which this core leads.
     pub(crate) fn start_sweeps(self: &Rc<Self>) {
         let (rt, core) = (self.rt.clone(), Rc::downgrade(self));

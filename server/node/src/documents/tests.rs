@@ -11,11 +11,7 @@ use crate::{
 use millpond_bson::{Document, array, doc, key::Direction};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::KeyRange;
-use millpond_runtime::{
-    Rt,
-    rt::timeout,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{Rt, rt::timeout, sim::Sim};
 use millpond_shard::{
     Action, Image, Modify, Operation, ReadConcern, Request, Response, Scan, ScanFilter, Statement,
     Write, transaction::Event,
@@ -23,7 +19,7 @@ use millpond_shard::{
 use millpond_wire::messages::CreateTopic;
 use std::time::Duration;
 
-type Docs<'a> = Documents<'a, SimRt>;
+type Docs<'a> = Documents<'a>;
 
 /// Runs `test` on a collection with the document `{_id: 1, n: 400}`.
 fn run(test: impl AsyncFnOnce(Docs<'_>) + 'static) {

@@ -30,13 +30,13 @@ pub struct RecoveryToken {
 
 /// A command that is executing in a transaction. Dropping it without [`Step::succeed`] aborts the
 /// transaction, because the command may have made some of its changes.
-pub struct Step<R: Rt> {
-    core: Rc<Core<R>>,
+pub struct Step {
+    core: Rc<Core>,
     transaction: Arc<Transaction>,
     has_succeeded: bool,
 }
 
-impl<R: Rt> Step<R> {
+impl Step {
     /// Returns the caller with which the command executes.
     #[must_use]
     pub fn caller(&self, outside: &Caller) -> Caller {
@@ -56,7 +56,7 @@ impl<R: Rt> Step<R> {
     }
 }
 
-impl<R: Rt> Drop for Step<R> {
+impl Drop for Step {
     fn drop(&mut self) {
         if !self.has_succeeded {
             self.core.abort(&self.transaction, no_such_transaction("one of its commands failed"));
@@ -65,11 +65,11 @@ impl<R: Rt> Drop for Step<R> {
     }
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Starts a transaction with its first command. Aborts an earlier one of its session.
     ///
     /// It reads a snapshot of the present, or of the time in [`ReadConcern::At`].
-    pub fn start_transaction(self, id: TransactionId, concern: ReadConcern) -> Result<Step<R>> {
+    pub fn start_transaction(self, id: TransactionId, concern: ReadConcern) -> Result<Step> {
         self.supersede(id);
         if let ReadConcern::After(time) = concern {
             self.core.observe_cluster_time(time);
@@ -84,7 +84,7 @@ impl<R: Rt> Documents<'_, R> {
     }
 
     /// Admits a further command of an open transaction, once no other of its commands is executing.
-    pub async fn continue_transaction(self, id: TransactionId) -> Result<Step<R>> {
+    pub async fn continue_transaction(self, id: TransactionId) -> Result<Step> {
         loop {
             if let Some(step) = self.step(self.core.find_transaction(id)?.ok_or_else(unknown)?)? {
                 return Ok(step);
@@ -94,7 +94,7 @@ impl<R: Rt> Documents<'_, R> {
     }
 
     /// Returns `None` while another command is executing.
-    fn step(self, transaction: Arc<Transaction>) -> Result<Option<Step<R>>> {
+    fn step(self, transaction: Arc<Transaction>) -> Result<Option<Step>> {
         let has_begun = transaction.begin_command()?;
         let core = Rc::clone(self.core);
         Ok(has_begun.then(|| Step { core, transaction, has_succeeded: false }))
@@ -163,7 +163,7 @@ pub(super) fn unknown() -> Error {
     no_such_transaction("this server does not know it, and may have been restarted")
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Returns a transaction of this node, which is aborted if it has expired.
     pub(super) fn find_transaction(
         self: &Rc<Self>,

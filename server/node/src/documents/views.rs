@@ -83,7 +83,7 @@ impl Target {
     }
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Plans a find on a name that [is computed](super::resolve::is_computed).
     pub(super) async fn find_in_view(
         self,

@@ -39,7 +39,7 @@ pub(super) enum Round {
     NeedsAuthorization,
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Opens a stream. One that begins at the present reports every write that starts after this
     /// call, and none that was acknowledged before it.
     pub(super) async fn open_stream(

@@ -33,7 +33,7 @@ pub struct Written {
     pub permit: Option<MemoryPermit>,
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Executes any number of statements in order. An insert or an upsert creates a missing
     /// collection if `may_create` is set, and fails otherwise.
     ///

@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Result of a group request: the outer error is a node failure, the inner one a protocol error.
 pub(super) type GroupResult<T> = Result<Result<T, Refused>, Failure>;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Joins a member to its group's next generation and returns when that generation starts.
     pub async fn join_group(self: &Rc<Self>, join: Join) -> GroupResult<Joined> {
         let new_id = self.new_member_id(join.instance.as_deref().unwrap_or(&join.client_id));
@@ -206,7 +206,7 @@ impl<R: Rt> Core<R> {
 
     async fn await_group<T>(
         &self,
-        here: &Partition<R>,
+        here: &Partition,
         handle: &CoordinatorRef,
         group: &str,
         response: tokio::sync::oneshot::Receiver<Result<T, Refused>>,

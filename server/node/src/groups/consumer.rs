@@ -7,11 +7,10 @@ use millpond_coordinator::{
     classic::MemberRef,
     consumer::{ConsumerHeartbeat, ConsumerHeartbeatResponse, Described},
 };
-use millpond_runtime::Rt;
 use millpond_wire::messages::{Failure, FetchOffsetsReply};
 use std::{collections::BTreeSet, rc::Rc};
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Handles a member's heartbeat.
     pub async fn consumer_heartbeat(
         self: &Rc<Self>,

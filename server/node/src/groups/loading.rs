@@ -13,7 +13,7 @@ use millpond_runtime::{Rt, Term};
 use millpond_wire::messages::{Code, Failure};
 use std::rc::Rc;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Returns the coordinator of a partition of `__consumer_offsets` that this node leads, loading
     /// it if needed.
     pub(super) async fn coordinator_handle(
@@ -68,7 +68,7 @@ impl<R: Rt> Core<R> {
 
 /// Loads the coordinators of this core's unreplicated `__consumer_offsets` partitions and starts
 /// group maintenance. Replicated ones are loaded when this node becomes leader.
-pub(crate) async fn start_coordinators<R: Rt>(core: &Rc<Core<R>>) -> Result<(), StartFailed> {
+pub(crate) async fn start_coordinators(core: &Rc<Core>) -> Result<(), StartFailed> {
     let route = core.route(OFFSETS);
     for (number, place) in route.iter().flat_map(|route| route.partitions.iter().enumerate()) {
         let Some(partition) = place.here.as_ref().filter(|partition| !partition.is_replica())
@@ -84,7 +84,7 @@ pub(crate) async fn start_coordinators<R: Rt>(core: &Rc<Core<R>>) -> Result<(), 
 
 /// Loads the coordinator of a partition of `__consumer_offsets`. Kafka groups recover their
 /// persisted members; native groups have none.
-async fn load<R: Rt>(core: &Core<R>, partition: &Partition<R>) -> Result<Coordinator, StartFailed> {
+async fn load(core: &Core, partition: &Partition) -> Result<Coordinator, StartFailed> {
     let here = core
         .route(OFFSETS)
         .map_or(1, |route| route.partitions.iter().filter(|place| place.here.is_some()).count());

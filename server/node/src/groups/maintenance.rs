@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
 /// Interval between checks for expired member sessions.
 pub(super) const EXPIRE_EVERY: Duration = Duration::from_secs(1);
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Spawns the periodic task that loads coordinators and expires members, transactions and
     /// offsets.
     pub(super) fn watch_groups(self: &Rc<Self>) {

@@ -9,11 +9,11 @@ use crate::{
 use millpond_log::ProducerView;
 use millpond_runtime::{
     Offset, SchedulingClass,
-    sim::{Sim, SimRt, for_seeds},
+    sim::{Sim, for_seeds},
 };
 use millpond_wire::messages::{CreateTopic, DeleteTopic, Position, TopicPartitions};
 
-type Node = Rc<Core<SimRt>>;
+type Node = Rc<Core>;
 
 async fn create(core: &Node) {
     let create = CreateTopic { name: "t".into(), partitions: 1, ..CreateTopic::default() };

@@ -55,7 +55,7 @@ const COMMIT_TRIES: usize = 16;
 /// error.
 type TxnResult<T> = Result<Result<T, Refusal>, Failure>;
 
-impl<R: Rt> Core<R> {
+impl Core {
     pub(super) fn times(&self) -> Times {
         let is_certain = self.clock.expiry_ms().is_some();
         Times { mono_ms: self.now_ms(), wall_ms: self.record_ms(), is_wall_trusted: is_certain }
@@ -231,7 +231,7 @@ impl<R: Rt> Core<R> {
         let mut left: BTreeSet<&Part> =
             all.iter().filter(|part| is_internal(&part.topic)).collect();
         let requested: Vec<&Part> = all.iter().filter(|part| !left.contains(part)).collect();
-        let end = move |partition: Rc<Partition<R>>, ()| async move {
+        let end = move |partition: Rc<Partition>, ()| async move {
             partition.end_transaction(producer_id, epoch, marker).await
         };
         let ended = self
@@ -300,7 +300,7 @@ impl<R: Rt> Core<R> {
         self: &Rc<Self>,
         partition: u32,
         handle: &CoordinatorRef,
-        here: &Partition<R>,
+        here: &Partition,
         id: &str,
         until: u64,
     ) -> Result<(), Failure> {
@@ -465,7 +465,7 @@ impl<R: Rt> Core<R> {
             Ok(number) => i32::try_from(number).unwrap_or(i32::MAX),
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let end = move |partition: Rc<Partition<R>>, ()| async move {
+        let end = move |partition: Rc<Partition>, ()| async move {
             partition.abort_hanging(producer_id, seen, number).await
         };
         let ended = self.at_partitions([(&*part.topic, part.partition, ())], end).await.pop();

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use millpond_batch::{Header, stamp_append_time};
 use millpond_log::{Appended, DiskUse, Log, LogError, Lsn};
 use millpond_raft::{ProposeError, Proposed};
-use millpond_runtime::{Offset, Rt, Term};
+use millpond_runtime::{Offset, Term};
 
 /// The condition that makes an append durable.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl Pending {
 
     /// Whether [`Pending::wait_durable`] would return immediately.
     #[must_use]
-    pub fn is_ready<R: Rt>(&self, log: &Log<R>) -> bool {
+    pub fn is_ready(&self, log: &Log) -> bool {
         match &self.durability {
             Durability::Synced(lsn) => log.synced_lsn() >= *lsn,
             Durability::Committed(proposed) => proposed.is_decided(),
@@ -58,7 +58,7 @@ impl Pending {
     }
 
     /// Waits until the append is synced or, if replicated, committed.
-    pub async fn wait_durable<R: Rt>(&mut self, log: &Log<R>) -> Result<(), NodeError> {
+    pub async fn wait_durable(&mut self, log: &Log) -> Result<(), NodeError> {
         match &mut self.durability {
             Durability::Synced(lsn) => Ok(log.synced(*lsn).await?),
             Durability::Committed(proposed) => Ok(proposed.decided().await?),
@@ -81,7 +81,7 @@ impl Pending {
     }
 }
 
-impl<R: Rt> Partition<R> {
+impl Partition {
     /// Appends a [validated](crate::core::validator) batch. Fails without waiting if the log has no
     /// capacity.
     pub fn append(

@@ -61,7 +61,7 @@ pub struct EpochEnd {
     pub end_offset: Offset,
 }
 
-impl<R: Rt> Partition<R> {
+impl Partition {
     /// Looks up an offset. With `committed`, the log ends at the last stable offset.
     pub async fn offset_for(
         &self,

@@ -41,7 +41,7 @@ impl Searches {
     }
 }
 
-impl<R: Rt> Partition<R> {
+impl Partition {
     /// Returns the offset of a committed batch which shows that `events` were appended, if the log
     /// would accept them again. After `None`, an immediate append takes effect at most once.
     pub(crate) async fn find_published(

@@ -10,7 +10,7 @@ use millpond_metadata::catalog::{
     Catalog, Topic,
     regions::{GAP_OFFSETS_MIN, Mode, RegionId},
 };
-use millpond_runtime::{Nanos, Offset, Rt, Term, rt::timeout};
+use millpond_runtime::{Nanos, Offset, Runtime, Term, rt::timeout};
 use millpond_shard::version::Policy;
 use millpond_wire::messages::{Code, Failure};
 use std::{
@@ -382,7 +382,7 @@ impl Regional {
     /// one in which the caller has written.
     pub(crate) async fn await_majority(
         &self,
-        rt: &impl Rt,
+        rt: &Runtime,
         role: &Rc<Role>,
         end: Offset,
     ) -> Result<(), NodeError> {

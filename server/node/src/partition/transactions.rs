@@ -5,7 +5,7 @@ use millpond_batch::{Header, Marker};
 use millpond_log::ProducerView;
 use millpond_runtime::Rt;
 
-impl<R: Rt> Partition<R> {
+impl Partition {
     /// Returns a producer's state. Fails unless this node is the leader.
     pub fn producer(&self, id: u64) -> Result<Option<ProducerView>, NodeError> {
         self.serves()?;

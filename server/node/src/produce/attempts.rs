@@ -60,8 +60,8 @@ impl Attempts {
 ///
 /// Between regions, this also replaces the log's own refusal. A forwarded batch often has an
 /// unknown outcome, and after that `OUT_OF_ORDER_SEQUENCE_NUMBER` is fatal for librdkafka.
-pub(super) fn refuse_skip<R: Rt>(
-    partition: &Partition<R>,
+pub(super) fn refuse_skip(
+    partition: &Partition,
     batch: &Header,
     now_ms: i64,
 ) -> Result<(), NodeError> {

@@ -9,20 +9,20 @@ use crate::{
     error::NodeError,
     meta::Change,
 };
-use millpond_runtime::{Rt, rt::timeout};
+use millpond_runtime::rt::timeout;
 use millpond_wire::messages::{AlterTopic, Kind, TopicReply};
 use std::{rc::Rc, time::Duration};
 
 /// How long a batch waits for the catalog before its producer has to retry.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Makes a topic permanent. Returns the route that its name has afterwards, which is a
     /// collection's if that came first. Fails with a retriable error if it is still provisional.
     pub(crate) async fn make_permanent(
         self: &Rc<Self>,
         topic: &str,
-    ) -> Result<Option<Rc<Route<R>>>, NodeError> {
+    ) -> Result<Option<Rc<Route>>, NodeError> {
         let request = AlterTopic { name: topic.to_owned(), ..AlterTopic::default() };
         let change = async {
             let here = self.change(Change::Alter(request.clone())).await;

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 /// Interval at which a batch looks whether the move of its home has ended.
 const MOVE_POLL: Duration = Duration::from_millis(20);
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Like [`Core::produce`], for a route with a stream and a batch without a transaction.
     pub(super) async fn produce_replicated(
         self: &Rc<Self>,
@@ -30,7 +30,7 @@ impl<R: Rt> Core<R> {
         mut batch: BytesMut,
         synced: bool,
         may_skip: bool,
-    ) -> Outcome<R> {
+    ) -> Outcome {
         let Some(route) = self.route_after_move(topic).await else {
             return Outcome::Done(Err(NodeError::unknown_partition(topic, addressed)));
         };
@@ -85,7 +85,7 @@ impl<R: Rt> Core<R> {
 
     /// Returns the route of a topic, after a short wait if its home is moving. Some clients retry a
     /// refused batch for less time than a move takes; sarama does so for 300 ms.
-    async fn route_after_move(&self, topic: &str) -> Option<Rc<Route<R>>> {
+    async fn route_after_move(&self, topic: &str) -> Option<Rc<Route>> {
         loop {
             let (route, version) =
                 (self.route(topic)?, self.catalog.borrow().regions().map.version);
@@ -104,7 +104,7 @@ impl<R: Rt> Core<R> {
         batch: BytesMut,
         checked: Checked,
         synced: bool,
-    ) -> Outcome<R> {
+    ) -> Outcome {
         let (forwarded, reply_rx) = self.prepare_forward(group, batch, checked, synced).await;
         self.accept_forwarded(forwarded);
         Outcome::Forwarded(reply_rx)
@@ -114,7 +114,7 @@ impl<R: Rt> Core<R> {
     /// batch the producer id that applies there. No await may separate this from the append.
     pub(super) fn prepare_for_region(
         &self,
-        partition: &Partition<R>,
+        partition: &Partition,
         batch: &mut BytesMut,
         header: &mut Header,
     ) -> Result<(), NodeError> {
@@ -154,8 +154,8 @@ impl<R: Rt> Core<R> {
 /// the id of that time, and the log then reports the duplicate. In quorum mode no acknowledged batch
 /// is lost, so one that skips a sequence also keeps its id, and the log refuses it. In home mode,
 /// [`Attempts`](super::Attempts) decides on such a batch.
-fn salted_after_failovers<R: Rt>(
-    Partition { log, group, regional, .. }: &Partition<R>,
+fn salted_after_failovers(
+    Partition { log, group, regional, .. }: &Partition,
     mode: Option<Mode>,
     header: Header,
     now_ms: i64,

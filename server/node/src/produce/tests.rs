@@ -90,7 +90,7 @@ fn either_the_producer_or_the_collection_gets_a_provisional_topic() {
 }
 
 /// Creates the topic `t`, and appends one batch with these timestamps. Returns the topic's id.
-async fn topic_with(core: &Rc<Core<millpond_runtime::sim::SimRt>>, timestamps: &[i64]) -> u64 {
+async fn topic_with(core: &Rc<Core>, timestamps: &[i64]) -> u64 {
     let request = CreateTopic { name: "t".into(), ..CreateTopic::default() };
     let topic =
         core.change(Change::Create(request)).await.expect("created").topic.expect("a topic");

@@ -21,15 +21,15 @@ const QUEUE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Poll interval for detecting a failed transfer, which sends no notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Queues a batch that was received on this core.
     pub(super) async fn queue_local_append(
         self: &Rc<Self>,
-        partition: &Rc<Partition<R>>,
+        partition: &Rc<Partition>,
         batch: BytesMut,
         checked: Checked,
         synced: bool,
-    ) -> Outcome<R> {
+    ) -> Outcome {
         let (append, reply_rx) =
             self.prepare_forward(partition.group, batch, checked, synced).await;
         self.queue_append(Rc::clone(partition), append);
@@ -37,11 +37,7 @@ impl<R: Rt> Core<R> {
     }
 
     /// Queues a batch until the leadership transfer ends.
-    pub(super) fn queue_append(
-        self: &Rc<Self>,
-        partition: Rc<Partition<R>>,
-        append: ForwardedAppend,
-    ) {
+    pub(super) fn queue_append(self: &Rc<Self>, partition: Rc<Partition>, append: ForwardedAppend) {
         if !self.transfer_queues.push(append) {
             return;
         }

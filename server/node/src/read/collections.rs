@@ -13,7 +13,7 @@ use bytes::Bytes;
 use millpond_batch::Header;
 use millpond_log::LogError;
 use millpond_metadata::catalog::settings::DocumentFormat;
-use millpond_runtime::{Rt, SchedulingClass, limits::FRAME_BYTES_MAX};
+use millpond_runtime::{Rt, Runtime, SchedulingClass, limits::FRAME_BYTES_MAX};
 use millpond_shard::view::{Format, Limit, RECORD_BYTES_MAX, Rewriter, Rewritten};
 use std::mem;
 use tokio::sync::oneshot;
@@ -24,13 +24,13 @@ const _: () = assert!(FETCH_BYTES_MAX + RECORD_BYTES_MAX + (1 << 20) <= FRAME_BY
 const COPIES: usize = 2;
 
 /// Returns the size limit at which a fetch needs no more memory than one without collections.
-pub(super) fn bytes_max<R: Rt>(parts: &[PartitionFetch<R>], plan: &MemoryPlan) -> usize {
+pub(super) fn bytes_max(parts: &[PartitionFetch], plan: &MemoryPlan) -> usize {
     let has_collection = parts.iter().any(|part| part.collection.is_some());
     if has_collection { plan.fetch_bytes_max() / (1 + COPIES) } else { usize::MAX }
 }
 
 /// Returns the memory that [`rewrite`] needs besides the stored batches, as far as they are read.
-pub(super) fn memory_needed<R: Rt>(parts: &[PartitionFetch<R>], bytes_max: usize) -> usize {
+pub(super) fn memory_needed(parts: &[PartitionFetch], bytes_max: usize) -> usize {
     let mut needed = 0;
     for part in parts {
         let Some(route) = &part.collection else { continue };
@@ -48,9 +48,9 @@ pub(super) fn memory_needed<R: Rt>(parts: &[PartitionFetch<R>], bytes_max: usize
 /// Replaces the stored batches of all collections, and returns the number of records in `parts`.
 ///
 /// Only the first record of the first collection may exceed `bytes_max`.
-pub(super) async fn rewrite<R: Rt>(
-    rt: &R,
-    parts: &mut [PartitionFetch<R>],
+pub(super) async fn rewrite(
+    rt: &Runtime,
+    parts: &mut [PartitionFetch],
     bytes_max: usize,
     class: SchedulingClass,
 ) -> u64 {
@@ -78,8 +78,8 @@ pub(super) async fn rewrite<R: Rt>(
 }
 
 /// Runs all steps in the given scheduling class.
-async fn run<R: Rt>(
-    rt: &R,
+async fn run(
+    rt: &Runtime,
     rewriter: Rewriter,
     class: SchedulingClass,
 ) -> Result<Rewritten, NodeError> {
@@ -95,7 +95,7 @@ async fn run<R: Rt>(
     reply_rx.await.map_err(|_| CoreStopped)?
 }
 
-async fn run_steps<R: Rt>(rt: &R, mut rewriter: Rewriter) -> Result<Rewritten, NodeError> {
+async fn run_steps(rt: &Runtime, mut rewriter: Rewriter) -> Result<Rewritten, NodeError> {
     while !rewriter.is_done() {
         if rewriter.next_step_is_long() {
             let step = move || {

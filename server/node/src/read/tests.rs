@@ -10,11 +10,11 @@ use crate::{
     startup::tests::{NODE, core},
 };
 use millpond_batch::{Builder, Compression, Producer, builder::NO_HEADERS};
-use millpond_runtime::sim::{Sim, SimRt};
+use millpond_runtime::sim::Sim;
 use millpond_wire::messages::{Code, CreateTopic};
 use std::num::NonZeroU32;
 
-type Node = Rc<Core<SimRt>>;
+type Node = Rc<Core>;
 
 /// Runs a test on a core that has the topic `t` with one partition.
 fn run<F: Future<Output = ()> + 'static>(test: impl FnOnce(Node) -> F + 'static) {
@@ -28,7 +28,7 @@ fn run<F: Future<Output = ()> + 'static>(test: impl FnOnce(Node) -> F + 'static)
     done.expect("the simulation completes");
 }
 
-fn partition(core: &Node) -> Rc<Partition<SimRt>> {
+fn partition(core: &Node) -> Rc<Partition> {
     core.partition(core.route("t").expect("known").partitions[0].group).expect("here")
 }
 

@@ -56,7 +56,7 @@ pub enum RegionCommand {
     },
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Executes a command on any core of any region.
     pub async fn change_regions(self: &Rc<Self>, command: RegionCommand) -> Result<()> {
         self.documents(&caller()).catch_up().await.map_err(unavailable)?;
@@ -276,8 +276,8 @@ impl<R: Rt> Core<R> {
 
 /// Fails unless a region's copy of a topic can go on as a local one: it must have turned its
 /// records in the gaps into conflicts, and must not append there.
-async fn check_gaps_passed<R: Rt>(
-    core: &Rc<Core<R>>,
+async fn check_gaps_passed(
+    core: &Rc<Core>,
     map: &RegionMap,
     region: RegionId,
     name: &str,

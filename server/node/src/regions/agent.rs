@@ -19,7 +19,7 @@ const ROUTINE: Duration = Duration::from_millis(500);
 /// How long the leaders of a topic's partitions may take to report their progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl<R: Rt> Core<R> {
+impl Core {
     pub(super) fn is_agent(&self) -> bool {
         self.partition(META_GROUP).is_some_and(|meta| meta.serves().is_ok())
     }

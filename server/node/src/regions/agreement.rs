@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(15);
 /// The longest pause after a failed attempt. It is random, so that two proposers part.
 const PAUSE_MS_MAX: u64 = 200;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Makes the regions agree on edits, and waits until this node has the result.
     ///
     /// The votes of `absent` regions are not counted. That is safe only if they never run again.

@@ -22,7 +22,7 @@ const REACHABLE_POLL: Duration = Duration::from_millis(100);
 /// Interval at which a copy requests the indexes of its home.
 const INDEXES_POLL: Duration = Duration::from_secs(1);
 
-impl<R: Rt> Worker<R> {
+impl Worker {
     /// Plays the role of a shard. Returns once nothing is left to do in it.
     pub(super) async fn run_shard(&self) {
         if let Some(former) = self.former_home() {

@@ -23,7 +23,7 @@ use std::rc::Rc;
 /// The largest conflict that is one document, and the size of a larger one's parts.
 const PART_BYTES: usize = 4 << 20;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Makes the conflict of the document with this `{_id: ...}` durable. `refusal` is the error of
     /// the index that does not take the loser, if that is the cause.
     pub(super) async fn record_conflict(

@@ -27,7 +27,7 @@ pub(super) struct Cursor {
     saved_at: Nanos,
 }
 
-impl<R: Rt> Worker<R> {
+impl Worker {
     pub(super) async fn load_cursor(&self, source: RegionId) -> Cursor {
         let next = self.persist(async || self.load_position(source).await).await;
         Cursor { source, next, saved: next, saved_at: self.core.rt.mono() }

@@ -5,12 +5,12 @@ use crate::{core::Core, error::NodeError, partition::Produced};
 use bytes::Bytes;
 use millpond_metadata::catalog::regions::{Mode, RegionId};
 use millpond_query::{Code, Error as QueryError};
-use millpond_runtime::{Offset, Rt};
+use millpond_runtime::Offset;
 use millpond_shard::{Error, ErrorKind, Request, Response, ShardId};
 use millpond_wire::messages::{Code as NativeCode, Failure};
 use std::rc::Rc;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Appends a validated batch to a partition: that of a topic, its stream's id and a number.
     pub(crate) async fn append_in_region(
         self: &Rc<Self>,

@@ -11,7 +11,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// How long a response may take before another node of the region is tried.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Starts a task for each other region that has none.
     pub(super) fn start_heartbeats(self: &Rc<Self>) {
         // The cores of this region spread over the nodes of the other.

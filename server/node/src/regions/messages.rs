@@ -6,7 +6,7 @@ use crate::{
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, DecompressLimits, check, records};
 use millpond_metadata::catalog::regions::RegionId;
-use millpond_runtime::{Offset, Rt};
+use millpond_runtime::{Runtime, Offset, Rt};
 use millpond_shard::{
     Request,
     proto::{self, Field},
@@ -231,7 +231,7 @@ impl Reply {
 }
 
 /// Returns bytes with a checksum, compressed unless they are few: as the one record of a batch.
-pub(super) async fn pack(rt: &impl Rt, bytes: Bytes) -> Result<Bytes> {
+pub(super) async fn pack(rt: &Runtime, bytes: Bytes) -> Result<Bytes> {
     let len = bytes.len();
     let codec = if len < COMPRESSED_BYTES_MIN { Compression::None } else { Compression::Zstd };
     let build = move || {

@@ -47,7 +47,7 @@ impl Reader {
     }
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Takes over the other regions' offsets whenever this core is the agent. Never returns.
     pub(super) async fn follow_groups(self: &Rc<Self>) {
         let reader = RefCell::default();

@@ -22,7 +22,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// The skipped batches that each producer may still have in flight, in the order of the log.
 type InFlight = BTreeMap<i64, Vec<Header>>;
 
-impl<R: Rt> Worker<R> {
+impl Worker {
     /// Reads the log until no producer can retry a skipped batch, or retention has deleted them
     /// all.
     pub(super) async fn withdraw_retried(&self) {

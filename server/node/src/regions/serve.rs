@@ -25,7 +25,7 @@ use std::{rc::Rc, time::Duration};
 /// How long a forwarded write waits until its own region shows it.
 const MERGED_WAIT: Duration = Duration::from_secs(2);
 
-impl<R: Rt> Core<R> {
+impl Core {
     pub(super) async fn execute_for_region(self: &Rc<Self>, envelope: Envelope) -> Result<Reply> {
         let Envelope { map_id, from, to_cluster, call } = envelope;
         if to_cluster.is_some_and(|cluster| cluster != self.identity.cluster_id) {
@@ -117,7 +117,7 @@ impl<R: Rt> Core<R> {
     }
 
     /// Returns a partition that this core leads, if it is the region's copy of the addressed one.
-    fn led_partition(&self, address: &Address) -> Result<(Rc<Partition<R>>, Rc<Role>)> {
+    fn led_partition(&self, address: &Address) -> Result<(Rc<Partition>, Rc<Role>)> {
         let route = self.route(&address.topic);
         let place = route.as_ref().and_then(|route| route.partitions.get(address.number as usize));
         let partition =
@@ -131,7 +131,7 @@ impl<R: Rt> Core<R> {
     /// Appends a batch that another node has validated.
     async fn append_for_region(
         self: &Rc<Self>,
-        partition: &Partition<R>,
+        partition: &Partition,
         batch: Bytes,
         synced: bool,
         may_skip: bool,

@@ -12,7 +12,7 @@ use futures_lite::future::or;
 use millpond_batch::{DecompressLimits, Header, records};
 use millpond_log::{Aborted, ReadOut};
 use millpond_metadata::catalog::regions::RegionId;
-use millpond_runtime::{Offset, Rt, rt::timeout};
+use millpond_runtime::{Runtime, Offset, Rt, rt::timeout};
 use millpond_shard::{proto, record::Change, shipping::Shipped};
 use std::{rc::Rc, time::Duration};
 use tokio::sync::Notify;
@@ -23,9 +23,9 @@ const PAGE_BYTES: usize = 2 << 20;
 const WAIT: Duration = Duration::from_secs(2);
 
 /// Responds to a pull of the region `to`.
-pub(super) async fn read<R: Rt>(
-    core: &Core<R>,
-    partition: &Partition<R>,
+pub(super) async fn read(
+    core: &Core,
+    partition: &Partition,
     role: &Rc<Role>,
     to: RegionId,
     Pull { revision, from, is_takeover, problem }: Pull,
@@ -78,7 +78,7 @@ pub(super) async fn read<R: Rt>(
 
 /// Returns an offset before which the log has all that this region has accepted or confirmed under
 /// earlier homes. Its role already refuses more of that.
-async fn settle<R: Rt>(core: &Core<R>, partition: &Partition<R>, role: &Role) -> Result<Offset> {
+async fn settle(core: &Core, partition: &Partition, role: &Role) -> Result<Offset> {
     if role.is_collection {
         let shard = begin(core, partition.group, None).await.map_err(unavailable)?;
         merge::drain(&shard).await.map_err(unavailable)?;
@@ -91,7 +91,7 @@ async fn settle<R: Rt>(core: &Core<R>, partition: &Partition<R>, role: &Role) ->
 
 /// Whether a plain topic's log has or will get offsets from `next` on that no gap hides. After
 /// [`settle`], these can only be the markers of transactions.
-fn may_grow<R: Rt>(partition: &Partition<R>, role: &Role, next: Offset) -> Result<bool> {
+fn may_grow(partition: &Partition, role: &Role, next: Offset) -> Result<bool> {
     let end = partition.state()?.end_offset;
     let is_in_gap = role.next_gap(end).is_some_and(|gap| gap.contains(&end));
     Ok(!role.is_collection && !is_in_gap && (next < end || partition.has_open_transaction()))
@@ -106,7 +106,7 @@ pub(super) fn is_visible(batch: &Bytes, aborted: &[Aborted]) -> bool {
 }
 
 async fn changes_of(
-    rt: &impl Rt,
+    rt: &Runtime,
     read: &ReadOut,
     from: Offset,
     role: &Role,

@@ -99,7 +99,7 @@ fn add_lags(sums: &mut BTreeMap<RegionId, Lag>, progress: &Progress) {
     }
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Returns the state of the regions. Callable from any core.
     pub async fn region_status(self: &Rc<Self>) -> Result<RegionStatus> {
         self.documents(&caller()).catch_up().await.map_err(unavailable)?;
@@ -232,7 +232,7 @@ impl<R: Rt> Core<R> {
     }
 
     /// Returns the progress of a partition that this core leads.
-    pub(super) fn progress_of(&self, partition: &Partition<R>, role: &Role) -> Progress {
+    pub(super) fn progress_of(&self, partition: &Partition, role: &Role) -> Progress {
         let (regional, now) = (&partition.regional, self.rt.mono());
         let received = |peer: &RegionId| regional.receipt(*peer).map_or(Offset(0), |it| it.end);
         let mut progress = Progress {

@@ -21,9 +21,9 @@ const POLL: Duration = Duration::from_millis(50);
 const RECEIPTS_POLL: Duration = Duration::from_secs(5);
 
 /// The workers of a core. Dropping a sender stops its task.
-type Workers<R> = BTreeMap<GroupId, (Rc<Worker<R>>, oneshot::Sender<()>)>;
+type Workers = BTreeMap<GroupId, (Rc<Worker>, oneshot::Sender<()>)>;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Starts the supervisor if the cluster is a region and it is not running.
     pub(crate) fn start_regions(self: &Rc<Self>) {
         if self.this_region().is_none() || self.contacts.is_supervised.replace(true) {
@@ -55,7 +55,7 @@ impl<R: Rt> Core<R> {
         }
     }
 
-    fn start_workers_of(self: &Rc<Self>, topic: &str, workers: &mut Workers<R>) {
+    fn start_workers_of(self: &Rc<Self>, topic: &str, workers: &mut Workers) {
         let Some(route) = self.route(topic) else { return };
         for partition in route.partitions.iter().filter_map(|place| place.here.as_ref()) {
             if !workers.contains_key(&partition.group)
@@ -74,8 +74,8 @@ impl<R: Rt> Core<R> {
 }
 
 /// Lets the logs of collections forget the deletes that all other regions have. Never returns.
-async fn release_tombstones<R: Rt>(core: &Rc<Core<R>>) {
-    let release = async |shard: &Partition<R>| {
+async fn release_tombstones(core: &Rc<Core>) {
+    let release = async |shard: &Partition| {
         let role = shard.regional.role()?;
         let Role { topic, stream, number, .. } = Role::clone(&role);
         let call = core.call_here(Address { topic, stream, number }.call(PartitionCall::Progress));
@@ -98,7 +98,7 @@ async fn release_tombstones<R: Rt>(core: &Rc<Core<R>>) {
     }
 }
 
-impl<R: Rt> Worker<R> {
+impl Worker {
     async fn run(&self) {
         if self.role.mode != Mode::Active {
             // An earlier leader may have acted on a later map than this node has applied.

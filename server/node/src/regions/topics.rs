@@ -15,7 +15,7 @@ use millpond_log::DiskUse;
 use millpond_metadata::catalog::regions::{Mode, RegionId};
 use millpond_runtime::{Offset, Rt};
 
-impl<R: Rt> Worker<R> {
+impl Worker {
     /// Plays the role of a plain topic's partition. Returns once nothing is left to do in it.
     pub(super) async fn run_topic(&self) {
         self.persist(async || self.pass_gaps().await).await;

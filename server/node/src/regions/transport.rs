@@ -23,7 +23,7 @@ use std::{net::SocketAddr, rc::Rc};
 /// The nodes that are tried for one call: the cached leader, and those that it names.
 const HOPS_MAX: usize = 3;
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// The id of this cluster's region, if it is one.
     pub fn this_region(&self) -> Option<RegionId> {
         self.catalog.borrow().regions().me()

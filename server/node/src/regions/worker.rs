@@ -27,14 +27,14 @@ const PROBLEM_AFTER: Duration = Duration::from_secs(5);
 const READ_BYTES: usize = 256 << 10;
 
 /// The leader of a replicated partition.
-pub(super) struct Worker<R: Rt> {
-    pub(super) core: Rc<Core<R>>,
-    pub(super) partition: Rc<Partition<R>>,
+pub(super) struct Worker {
+    pub(super) core: Rc<Core>,
+    pub(super) partition: Rc<Partition>,
     pub(super) role: Rc<Role>,
     pub(super) term: Term,
 }
 
-impl<R: Rt> Worker<R> {
+impl Worker {
     pub(super) fn is_current(&self) -> bool {
         self.partition.regional.has_role(&self.role)
             && self.partition.serves().is_ok_and(|term| term == self.term)

@@ -21,7 +21,7 @@ use std::{rc::Rc, time::Duration};
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Spawns the task that appends the staged batches, unless it is running.
-pub(super) fn start<R: Rt>(partition: &Rc<Partition<R>>, leader: &Rc<Leader>) {
+pub(super) fn start(partition: &Rc<Partition>, leader: &Rc<Leader>) {
     if leader.set_appending(true) {
         return;
     }
@@ -34,7 +34,7 @@ pub(super) fn start<R: Rt>(partition: &Rc<Partition<R>>, leader: &Rc<Leader>) {
     });
 }
 
-async fn append_all<R: Rt>(partition: &Partition<R>, leader: &Rc<Leader>) -> Result<()> {
+async fn append_all(partition: &Partition, leader: &Rc<Leader>) -> Result<()> {
     let (rt, log) = (partition.rt(), &partition.log);
     while leader.pending(|pending| pending.next_batch().is_some())? {
         if !log.admits() {
@@ -52,7 +52,7 @@ async fn append_all<R: Rt>(partition: &Partition<R>, leader: &Rc<Leader>) -> Res
 }
 
 /// Appends the staged batches of an unreplicated shard without waiting. Returns whether none is left.
-pub(super) fn try_all<R: Rt>(partition: &Partition<R>, leader: &Rc<Leader>) -> bool {
+pub(super) fn try_all(partition: &Partition, leader: &Rc<Leader>) -> bool {
     while partition.log.admits()
         && let Ok(Some(batch)) = leader.pending(Pending::take_batch)
     {
@@ -65,11 +65,7 @@ pub(super) fn try_all<R: Rt>(partition: &Partition<R>, leader: &Rc<Leader>) -> b
 
 /// Spawns a task that reports the outcome of an unreplicated shard's last batch, which the caller
 /// has appended at `lsn`. Returns the offset after that batch.
-pub(super) fn follow<R: Rt>(
-    partition: &Partition<R>,
-    leader: &Rc<Leader>,
-    lsn: Lsn,
-) -> Result<Offset> {
+pub(super) fn follow(partition: &Partition, leader: &Rc<Leader>, lsn: Lsn) -> Result<Offset> {
     let end = leader.pending(|pending| pending.state().end)?;
     let log = partition.log.clone();
     report(partition, leader, end, async move { log.synced(lsn).await.map_err(of_log) });
@@ -78,11 +74,7 @@ pub(super) fn follow<R: Rt>(
 
 /// Fails unless a batch continues the log. Leadership may have left and returned since its changes
 /// were evaluated.
-pub(super) fn check_continues<R: Rt>(
-    partition: &Partition<R>,
-    leader: &Leader,
-    batch: &Batch,
-) -> Result<()> {
+pub(super) fn check_continues(partition: &Partition, leader: &Leader, batch: &Batch) -> Result<()> {
     if partition.serves().map_err(of_partition)? != leader.term()
         || partition.state().map_err(of_partition)?.end_offset != batch.base_offset
     {
@@ -92,7 +84,7 @@ pub(super) fn check_continues<R: Rt>(
 }
 
 /// Appends a batch, and spawns a task that reports its outcome.
-fn append<R: Rt>(partition: &Partition<R>, leader: &Rc<Leader>, batch: Batch) -> Result<()> {
+fn append(partition: &Partition, leader: &Rc<Leader>, batch: Batch) -> Result<()> {
     check_continues(partition, leader, &batch)?;
     let disk = if batch.has_documents { DiskUse::Normal } else { DiskUse::Reserve };
     partition.log.admit_with(batch.records.len(), disk).map_err(of_log)?;
@@ -107,8 +99,8 @@ fn append<R: Rt>(partition: &Partition<R>, leader: &Rc<Leader>, batch: Batch) ->
 }
 
 /// Notes that the batch that ends at `end` is in the log, and later its `outcome`.
-fn report<R: Rt>(
-    partition: &Partition<R>,
+fn report(
+    partition: &Partition,
     leader: &Rc<Leader>,
     end: Offset,
     outcome: impl Future<Output = Result<()>> + 'static,

@@ -25,19 +25,19 @@ pub(super) struct Candidate {
 }
 
 /// A search for the matches of a statement.
-pub(super) struct Candidates<'a, R: Rt> {
-    shard: &'a Execution<'a, R>,
-    source: Source<'a, R>,
+pub(super) struct Candidates<'a> {
+    shard: &'a Execution<'a>,
+    source: Source<'a>,
     is_sorted: bool,
 }
 
-enum Source<'a, R: Rt> {
-    Ids(ById<'a, R>),
-    Indexes(IndexCandidates<'a, R>),
+enum Source<'a> {
+    Ids(ById<'a>),
+    Indexes(IndexCandidates<'a>),
 }
 
-impl<'a, R: Rt> Candidates<'a, R> {
-    pub(super) async fn new(shard: &'a Execution<'a, R>, mut access: Access) -> Result<Self> {
+impl<'a> Candidates<'a> {
+    pub(super) async fn new(shard: &'a Execution<'a>, mut access: Access) -> Result<Self> {
         let is_sorted = access.is_sorted;
         let source = if access.id_ranges().is_some() && shard.membership.get().is_none() {
             Source::Ids(ById::new(shard, access.legs.remove(0).ranges, access.direction)?)
@@ -92,8 +92,8 @@ impl<'a, R: Rt> Candidates<'a, R> {
 }
 
 /// A search in the order of `_id`.
-struct ById<'a, R: Rt> {
-    shard: &'a Execution<'a, R>,
+struct ById<'a> {
+    shard: &'a Execution<'a>,
     direction: Direction,
     stored: Cursor<'a>,
     next_stored: Option<(Bytes, Entry)>,
@@ -101,12 +101,8 @@ struct ById<'a, R: Rt> {
     staged: Vec<Bytes>,
 }
 
-impl<'a, R: Rt> ById<'a, R> {
-    fn new(
-        shard: &'a Execution<'a, R>,
-        ranges: Vec<KeyRange>,
-        direction: Direction,
-    ) -> Result<Self> {
+impl<'a> ById<'a> {
+    fn new(shard: &'a Execution<'a>, ranges: Vec<KeyRange>, direction: Direction) -> Result<Self> {
         let mut staged: Vec<Bytes> = shard.leader.pending(|pending| {
             ranges.iter().flat_map(|range| pending.keys(range)).cloned().collect()
         })?;

@@ -22,11 +22,7 @@ const PAGE_BYTES_MAX: usize = 16 << 20;
 const EVICTED_MAX: usize = 64;
 
 /// Reads one page in the order of insertion, at a time that the caller has pinned.
-pub(super) async fn scan<R: Rt>(
-    shard: &Execution<'_, R>,
-    scan: &Scan,
-    time: CommitTime,
-) -> Result<Scanned> {
+pub(super) async fn scan(shard: &Execution<'_>, scan: &Scan, time: CommitTime) -> Result<Scanned> {
     let (storage, at) = (shard.replica.storage(), Time(time.0));
     let rows_max = (scan.documents_max as usize).clamp(1, PAGE_ROWS_MAX);
     let mut rows = millpond_store::Scan { at, rows_max, ..storage.positions() };
@@ -75,10 +71,7 @@ pub(super) async fn scan<R: Rt>(
 /// Returns deletes of the oldest documents, if the totals exceed `cap`. The newest always stays.
 ///
 /// The caller holds the lock of the collection, and repeats this until nothing is returned.
-pub(super) async fn evictions<R: Rt>(
-    shard: &Execution<'_, R>,
-    cap: Totals,
-) -> Result<Vec<Statement>> {
+pub(super) async fn evictions(shard: &Execution<'_>, cap: Totals) -> Result<Vec<Statement>> {
     let (leader, storage) = (&shard.leader, shard.replica.storage());
     let exceeds = |totals: Totals| {
         totals.documents > 1 && (totals.documents > cap.documents || totals.bytes > cap.bytes)

@@ -25,10 +25,7 @@ const BYTES_MAX: usize = 1 << 20;
 const RESOLVED_WAIT: Duration = Duration::from_millis(100);
 
 /// Returns the next changes.
-pub(crate) async fn read<R: Rt>(
-    shard: &Execution<'_, R>,
-    request: ReadChanges,
-) -> Result<Response> {
+pub(crate) async fn read(shard: &Execution<'_>, request: ReadChanges) -> Result<Response> {
     shard.replica.note_watched();
     if let Some(time) = request.close {
         isolation::close(shard, time, None).await?;
@@ -99,8 +96,8 @@ pub(super) struct Start {
 
 impl Start {
     /// Returns the `known` offset, or else one that no record later than `after` precedes.
-    pub(super) async fn find<R: Rt>(
-        shard: &Execution<'_, R>,
+    pub(super) async fn find(
+        shard: &Execution<'_>,
         known: Option<Offset>,
         after: CommitTime,
     ) -> Result<Self> {
@@ -122,17 +119,13 @@ impl Start {
 }
 
 /// Whether the removed records that precede one at `time` can be later than `after`.
-pub(super) fn has_gap_after<R: Rt>(
-    shard: &Execution<'_, R>,
-    after: CommitTime,
-    time: CommitTime,
-) -> bool {
+pub(super) fn has_gap_after(shard: &Execution<'_>, after: CommitTime, time: CommitTime) -> bool {
     let compacted_ms = shard.partition.log.compacted_until_ms(shard.partition.group);
     let precedes_after = |ms: i64| ms.saturating_add(FUTURE_MS_MAX) < after.ms();
     time > after.next() && !compacted_ms.is_some_and(precedes_after)
 }
 
-fn check_gap<R: Rt>(shard: &Execution<'_, R>, after: CommitTime, time: CommitTime) -> Result<()> {
+fn check_gap(shard: &Execution<'_>, after: CommitTime, time: CommitTime) -> Result<()> {
     if !has_gap_after(shard, after, time) {
         return Ok(());
     }
@@ -144,8 +137,8 @@ fn check_gap<R: Rt>(shard: &Execution<'_, R>, after: CommitTime, time: CommitTim
 }
 
 /// The records of a range of offsets, from memory if possible.
-pub(super) struct Records<'a, R: Rt> {
-    shard: &'a Execution<'a, R>,
+pub(super) struct Records<'a> {
+    shard: &'a Execution<'a>,
     next: Offset,
     end: Offset,
     bytes_max: usize,
@@ -153,13 +146,9 @@ pub(super) struct Records<'a, R: Rt> {
     read: VecDeque<(Offset, Change)>,
 }
 
-impl<'a, R: Rt> Records<'a, R> {
+impl<'a> Records<'a> {
     /// Prepares to read the log in pieces of `bytes_max`.
-    pub(super) fn new(
-        shard: &'a Execution<'a, R>,
-        offsets: Range<Offset>,
-        bytes_max: usize,
-    ) -> Self {
+    pub(super) fn new(shard: &'a Execution<'a>, offsets: Range<Offset>, bytes_max: usize) -> Self {
         Self { shard, next: offsets.start, end: offsets.end, bytes_max, read: VecDeque::new() }
     }
 

@@ -9,7 +9,7 @@ use super::{
     workspace::Workspace,
 };
 use millpond_query::{Code, Error};
-use millpond_runtime::{Rt, rt::timeout};
+use millpond_runtime::rt::timeout;
 use millpond_shard::{Response, TransactionId, transaction::Status};
 use std::{ops::Range, time::Duration};
 
@@ -21,8 +21,8 @@ const WRITES_END_WITHIN: Duration = Duration::from_secs(1);
 /// Closes a generation. Returns the totals, and a time that none of its changes exceeds.
 ///
 /// A committed transaction may still have to end, which it can do under any later name.
-pub(crate) async fn close<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(crate) async fn close(
+    shard: &Execution<'_>,
     generation: u64,
     only_if_empty: bool,
 ) -> Result<Response> {
@@ -46,7 +46,7 @@ pub(crate) async fn close<R: Rt>(
 }
 
 /// Waits until no transaction needs a dropped shard any more.
-pub(crate) async fn await_transactions<R: Rt>(shard: &Execution<'_, R>) -> Result<Response> {
+pub(crate) async fn await_transactions(shard: &Execution<'_>) -> Result<Response> {
     within(shard, isolation::drain(shard)).await?;
     // The records that end them may only be staged.
     shard.leader.wait_visible(shard.leader.pending(|pending| pending.state().end)?).await?;
@@ -55,8 +55,8 @@ pub(crate) async fn await_transactions<R: Rt>(shard: &Execution<'_, R>) -> Resul
 }
 
 /// Fails if the shard has executed one of the statements of a retryable write.
-pub(crate) async fn check_unexecuted<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(crate) async fn check_unexecuted(
+    shard: &Execution<'_>,
     retry_id: TransactionId,
     mut statements: Range<u32>,
 ) -> Result<Response> {
@@ -70,10 +70,7 @@ pub(crate) async fn check_unexecuted<R: Rt>(
     Ok(Response::Transaction(Status::Done))
 }
 
-async fn within<R: Rt, T>(
-    shard: &Execution<'_, R>,
-    drain: impl Future<Output = Result<T>>,
-) -> Result<T> {
+async fn within<T>(shard: &Execution<'_>, drain: impl Future<Output = Result<T>>) -> Result<T> {
     let drained = timeout(shard.rt(), TRANSACTIONS_END_WITHIN, drain).await;
     drained.unwrap_or_else(|_| Err(unavailable("one of its transactions waits for another node")))
 }

@@ -32,8 +32,8 @@ const ENTRY_OVERHEAD_BYTES: usize = 256;
 const OVERDUE_NS: Nanos = 1_000_000_000;
 
 /// Executes a command.
-pub(crate) async fn execute<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(crate) async fn execute(
+    shard: &Execution<'_>,
     id: TransactionId,
     command: Command,
 ) -> Result<Response> {
@@ -67,8 +67,8 @@ pub(crate) async fn execute<R: Rt>(
 }
 
 /// Stages an open transaction: its changes if they can commit at once, or else a record of them.
-fn prepare<R: Rt>(
-    shard: &Execution<'_, R>,
+fn prepare(
+    shard: &Execution<'_>,
     id: TransactionId,
     after: CommitTime,
     manifest: Manifest,
@@ -92,12 +92,12 @@ fn prepare<R: Rt>(
 }
 
 /// Returns the size of the largest transaction that is committed without a prepare.
-pub(super) fn one_entry_bytes_max<R: Rt>(shard: &Execution<'_, R>) -> usize {
+pub(super) fn one_entry_bytes_max(shard: &Execution<'_>) -> usize {
     ONE_ENTRY_BYTES_MAX.min(shard.partition.log.entry_bytes_max() / 4)
 }
 
-fn stage_prepare<R: Rt>(
-    shard: &Execution<'_, R>,
+fn stage_prepare(
+    shard: &Execution<'_>,
     id: TransactionId,
     manifest: Manifest,
     now: CommitTime,
@@ -120,8 +120,8 @@ fn stage_prepare<R: Rt>(
 }
 
 /// Stages all changes and the commit in one batch, at `now` or the shard's next time after that.
-pub(super) fn commit_at_once<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(super) fn commit_at_once(
+    shard: &Execution<'_>,
     transaction: TransactionId,
     now: CommitTime,
 ) -> Result<()> {
@@ -143,7 +143,7 @@ pub(super) fn commit_at_once<R: Rt>(
 }
 
 /// Returns the status of a transaction that is not open, once that is durable.
-async fn status<R: Rt>(shard: &Execution<'_, R>, id: TransactionId) -> Result<Status> {
+async fn status(shard: &Execution<'_>, id: TransactionId) -> Result<Status> {
     let staged = shard.leader.workspaces(|all| match &all.get(&id)?.phase {
         Phase::Open(..) => None,
         Phase::Committing(end, time) => Some((*end, *time, Status::Committed(*time))),
@@ -168,7 +168,7 @@ async fn status<R: Rt>(shard: &Execution<'_, R>, id: TransactionId) -> Result<St
 }
 
 /// Waits until the store has all that is staged, and confirms that no other leader has more.
-async fn await_current<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
+async fn await_current(shard: &Execution<'_>) -> Result<()> {
     shard.leader.wait_applied(shard.leader.pending(|pending| pending.state().end)?).await?;
     shard.confirm_leadership().await
 }
@@ -176,7 +176,7 @@ async fn await_current<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
 /// Stages the changes of a prepared transaction, and waits until the store has them.
 ///
 /// Any number of requests may do this at once, and may be cancelled: each takes the next change.
-async fn resolve<R: Rt>(shard: &Execution<'_, R>, committed: Committed) -> Result<()> {
+async fn resolve(shard: &Execution<'_>, committed: Committed) -> Result<()> {
     let leader = &shard.leader;
     if leader.workspaces(|all| all.get(&committed.transaction).is_none()) {
         return await_current(shard).await;
@@ -190,7 +190,7 @@ async fn resolve<R: Rt>(shard: &Execution<'_, R>, committed: Committed) -> Resul
 }
 
 /// Stages the next record of a resolution. Returns false if none is left.
-fn stage_next<R: Rt>(shard: &Execution<'_, R>, committed: Committed) -> Result<bool> {
+fn stage_next(shard: &Execution<'_>, committed: Committed) -> Result<bool> {
     let (leader, id, now) = (&shard.leader, committed.transaction, shard.now());
     leader.workspaces(|all| {
         let Some(workspace) = all.get_mut(&id).filter(|it| !it.is_open()) else { return Ok(false) };
@@ -218,7 +218,7 @@ fn stage_next<R: Rt>(shard: &Execution<'_, R>, committed: Committed) -> Result<b
 }
 
 /// Forgets a transaction, and waits until no later leader can find it prepared.
-async fn end<R: Rt>(shard: &Execution<'_, R>, id: TransactionId) -> Result<()> {
+async fn end(shard: &Execution<'_>, id: TransactionId) -> Result<()> {
     let leader = &shard.leader;
     let prepared = leader.workspaces(|all| match all.get(&id).map(|it| &it.phase) {
         Some(Phase::Prepared(prepared)) => Ok(Some((prepared.offset, prepared.time))),
@@ -244,7 +244,7 @@ pub(crate) enum Overdue {
 }
 
 /// Returns the transactions that their routers may have abandoned.
-pub(crate) fn overdue<R: Rt>(shard: &Execution<'_, R>) -> Vec<(TransactionId, Overdue)> {
+pub(crate) fn overdue(shard: &Execution<'_>) -> Vec<(TransactionId, Overdue)> {
     let now = shard.rt().mono();
     let describe = |(id, workspace): (&TransactionId, &Workspace)| match &workspace.phase {
         _ if now < workspace.since + OVERDUE_NS => None,
@@ -256,7 +256,7 @@ pub(crate) fn overdue<R: Rt>(shard: &Execution<'_, R>) -> Vec<(TransactionId, Ov
 }
 
 /// Gives a new leader the transactions that its log has prepared. No request may run before this.
-pub(crate) async fn restore<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
+pub(crate) async fn restore(shard: &Execution<'_>) -> Result<()> {
     let leader = &shard.leader;
     let _once = leader.locks().lock(Resource::Restore).await;
     if leader.is_restored() {
@@ -286,11 +286,7 @@ struct Restored {
 }
 
 /// Reads a prepared transaction. An earlier leader may have resolved some or all of it.
-async fn load<R: Rt>(
-    shard: &Execution<'_, R>,
-    entry: &Entry,
-    time: CommitTime,
-) -> Result<Restored> {
+async fn load(shard: &Execution<'_>, entry: &Entry, time: CommitTime) -> Result<Restored> {
     let record = decode_prepared(shard.examine(entry).await?.0);
     let Prepared { id, manifest, intents } = record.map_err(unavailable)?;
     let last = shard.replica.storage().last_commit(&id.session).await?;

@@ -8,7 +8,7 @@ use super::{
 use bytes::Bytes;
 use millpond_bson::key::Direction;
 use millpond_query::KeyRange;
-use millpond_runtime::Rt;
+use millpond_runtime::{Rt, Runtime};
 use millpond_shard::{entry::Entry, indexes::IndexEntry};
 use millpond_store::{Incarnation, Row, Scan, Time};
 use std::vec;
@@ -72,18 +72,18 @@ impl<'a> Cursor<'a> {
     }
 
     /// Returns the next key with its version.
-    pub(super) async fn next(&mut self, rt: &impl Rt) -> Result<Option<(Bytes, Entry)>> {
+    pub(super) async fn next(&mut self, rt: &Runtime) -> Result<Option<(Bytes, Entry)>> {
         let Some((key, value)) = self.next_row(rt).await? else { return Ok(None) };
         Ok(Some((key, Entry::decode(value).map_err(unavailable)?)))
     }
 
     /// Returns the next entry of an index, with its whole key.
-    pub(super) async fn next_entry(&mut self, rt: &impl Rt) -> Result<Option<(Bytes, IndexEntry)>> {
+    pub(super) async fn next_entry(&mut self, rt: &Runtime) -> Result<Option<(Bytes, IndexEntry)>> {
         let Some((key, value)) = self.next_row(rt).await? else { return Ok(None) };
         Ok(Some((key.clone(), IndexEntry::decode(key, value).map_err(unavailable)?)))
     }
 
-    async fn next_row(&mut self, rt: &impl Rt) -> Result<Option<(Bytes, Bytes)>> {
+    async fn next_row(&mut self, rt: &Runtime) -> Result<Option<(Bytes, Bytes)>> {
         while !self.is_finished() {
             rt.yield_if_needed().await;
             if let Some(row) = self.rows.next() {

@@ -22,7 +22,7 @@ use super::{
 use crate::evaluator::Turn;
 use millpond_log::Log;
 use millpond_raft::Driver;
-use millpond_runtime::{FxHashMap, GroupId, Offset, Rt, SchedulingClass};
+use millpond_runtime::{FxHashMap, GroupId, Offset, Rt, Runtime, SchedulingClass};
 use millpond_shard::{Changed, ErrorKind, Wire, record::Change};
 use millpond_store::{Incarnation, IncarnationInfo, Store};
 use millpond_telemetry::metrics::DocumentSnapshot;
@@ -57,9 +57,9 @@ pub(crate) struct Settings {
 }
 
 /// The shards of one log directory.
-pub(crate) struct Directory<R: Rt> {
-    log: Log<R>,
-    driver: Driver<R>,
+pub(crate) struct Directory {
+    log: Log,
+    driver: Driver,
     store: Store,
     settings: Settings,
     /// The shards that have been used.
@@ -86,14 +86,9 @@ pub(crate) struct Directory<R: Rt> {
     writes_slowed: Cell<u64>,
 }
 
-impl<R: Rt> Directory<R> {
+impl Directory {
     /// Matches a recovered store with its log, and starts to apply the records that it lacks.
-    pub(crate) fn start(
-        log: Log<R>,
-        driver: Driver<R>,
-        store: Store,
-        settings: Settings,
-    ) -> Rc<Self> {
+    pub(crate) fn start(log: Log, driver: Driver, store: Store, settings: Settings) -> Rc<Self> {
         let this = Rc::new(Self {
             log,
             driver,
@@ -205,7 +200,7 @@ impl<R: Rt> Directory<R> {
         }
     }
 
-    fn rt(&self) -> &R {
+    fn rt(&self) -> &Runtime {
         self.driver.rt()
     }
 

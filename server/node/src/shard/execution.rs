@@ -19,7 +19,7 @@ use crate::{
 };
 use millpond_bson::{Document, ObjectId};
 use millpond_query::{Context, index::IndexId};
-use millpond_runtime::{GroupId, Offset, Rt};
+use millpond_runtime::{GroupId, Offset, Rt, Runtime};
 use millpond_shard::{
     CommitTime, ErrorKind, HybridClock, Modify, Write,
     ballot::Ballots,
@@ -112,12 +112,12 @@ impl Resources {
 }
 
 /// A request at the leader of a shard.
-pub(crate) struct Execution<'a, R: Rt> {
+pub(crate) struct Execution<'a> {
     pub(super) host: &'a dyn Host,
-    pub(super) evaluator: Evaluator<'a, R>,
+    pub(super) evaluator: Evaluator<'a>,
     pub(super) resources: &'a Resources,
-    pub(super) directory: &'a Rc<Directory<R>>,
-    pub(super) partition: Rc<Partition<R>>,
+    pub(super) directory: &'a Rc<Directory>,
+    pub(super) partition: Rc<Partition>,
     pub(super) replica: Rc<Replica>,
     pub(super) leader: Rc<Leader>,
     /// The collection when the request arrived; `None` if it is dropped.
@@ -128,15 +128,15 @@ pub(crate) struct Execution<'a, R: Rt> {
     pub(super) search_lock: Cell<Option<Guard>>,
 }
 
-impl<'a, R: Rt> Execution<'a, R> {
+impl<'a> Execution<'a> {
     /// Fails unless this replica leads. Waits briefly during a leadership transfer, and while the
     /// store lacks records of earlier leaders.
     pub(crate) async fn begin(
         host: &'a dyn Host,
-        evaluator: Evaluator<'a, R>,
+        evaluator: Evaluator<'a>,
         resources: &'a Resources,
-        directory: &'a Rc<Directory<R>>,
-        partition: Rc<Partition<R>>,
+        directory: &'a Rc<Directory>,
+        partition: Rc<Partition>,
         membership: Option<Membership>,
     ) -> Result<Self> {
         let (tenure, mut waited) = (host.tenure(partition.group), Duration::ZERO);
@@ -179,7 +179,7 @@ impl<'a, R: Rt> Execution<'a, R> {
         }
     }
 
-    pub(super) fn rt(&self) -> &R {
+    pub(super) fn rt(&self) -> &Runtime {
         self.partition.rt()
     }
 

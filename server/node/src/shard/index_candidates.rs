@@ -17,11 +17,11 @@ const ROWS_EXPECTED: usize = 16;
 const UNCHARGED_BYTES_MAX: usize = 16 << 10;
 
 /// A search that returns the documents with staged keys first, then those of the indexes.
-pub(super) struct IndexCandidates<'a, R: Rt> {
-    shard: &'a Execution<'a, R>,
+pub(super) struct IndexCandidates<'a> {
+    shard: &'a Execution<'a>,
     staged: Vec<Bytes>,
     /// The unfinished scans; the next is the last.
-    readers: Vec<Reader<'a, R>>,
+    readers: Vec<Reader<'a>>,
     /// The offset of the first record that the scans do not see.
     end: Offset,
     is_sorted: bool,
@@ -30,8 +30,8 @@ pub(super) struct IndexCandidates<'a, R: Rt> {
     memory: Charge,
 }
 
-impl<'a, R: Rt> IndexCandidates<'a, R> {
-    pub(super) async fn new(shard: &'a Execution<'a, R>, access: Access) -> Result<Self> {
+impl<'a> IndexCandidates<'a> {
+    pub(super) async fn new(shard: &'a Execution<'a>, access: Access) -> Result<Self> {
         let (state, mut staged) = (shard.replica.storage().state(), Vec::new());
         let snapshot = shard.membership.get().map(|membership| membership.view.time);
         shard.leader.pending(|pending| {

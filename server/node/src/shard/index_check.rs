@@ -41,11 +41,7 @@ pub(super) struct IndexKeys {
 
 impl IndexKeys {
     /// Generates the keys of the document with the key `id`. Fails if an index refuses it.
-    pub(super) async fn of<R: Rt>(
-        shard: &Execution<'_, R>,
-        id: &Bytes,
-        document: &Document,
-    ) -> Result<Self> {
+    pub(super) async fn of(shard: &Execution<'_>, id: &Bytes, document: &Document) -> Result<Self> {
         let (set, mut keys, mut bytes) = (shard.indexes_for_write().await?, Vec::new(), 0);
         for (definition, _) in set.iter() {
             shard.rt().yield_if_needed().await;
@@ -66,9 +62,9 @@ impl IndexKeys {
     }
 
     /// Locks the unique keys that `after` has and `before` lacks. Fails if another document has one.
-    pub(super) async fn lock_unique<R: Rt>(
+    pub(super) async fn lock_unique(
         &self,
-        shard: &Execution<'_, R>,
+        shard: &Execution<'_>,
         before: Option<&Document>,
         after: &Document,
     ) -> Result<Result<Vec<Guard>, Blocked>> {
@@ -102,9 +98,9 @@ impl IndexKeys {
     }
 
     /// Returns whether the newest version of another document has a key.
-    async fn is_taken<R: Rt>(
+    async fn is_taken(
         &self,
-        shard: &Execution<'_, R>,
+        shard: &Execution<'_>,
         definition: &Definition,
         tree: &IndexTree,
         key: &Bytes,
@@ -147,7 +143,7 @@ impl IndexKeys {
     }
 
     /// Whether no other definitions were staged since the keys were generated.
-    pub(super) fn are_current<R: Rt>(&self, shard: &Execution<'_, R>) -> Result<bool> {
+    pub(super) fn are_current(&self, shard: &Execution<'_>) -> Result<bool> {
         shard.leader.pending(|pending| pending.state().indexes_offset == self.set.offset)
     }
 
@@ -164,8 +160,8 @@ impl IndexKeys {
 }
 
 /// Keeps a transaction from seeing two owners of a key that is free now, and was not in its snapshot.
-async fn check_former_owners<R: Rt>(
-    shard: &Execution<'_, R>,
+async fn check_former_owners(
+    shard: &Execution<'_>,
     tree: &IndexTree,
     key: &Bytes,
     snapshot: CommitTime,
@@ -183,8 +179,8 @@ async fn check_former_owners<R: Rt>(
     Ok(())
 }
 
-async fn keys_of<R: Rt>(
-    shard: &Execution<'_, R>,
+async fn keys_of(
+    shard: &Execution<'_>,
     definition: &Definition,
     version: Option<&Document>,
 ) -> Result<Vec<Vec<u8>>> {
@@ -193,8 +189,8 @@ async fn keys_of<R: Rt>(
 }
 
 /// Returns the error for a document whose `key` another one has. Applications parse its message.
-pub(super) async fn duplicate_key<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(super) async fn duplicate_key(
+    shard: &Execution<'_>,
     index: &Arc<Index>,
     document: &Document,
     key: &Bytes,

@@ -17,7 +17,6 @@ use millpond_query::{
     Code, Error, KeyRange,
     index::{ID_INDEX, Index, IndexId},
 };
-use millpond_runtime::Rt;
 use millpond_shard::{
     ErrorKind, Response,
     indexes::{Definitions, IndexCommand, IndexList, IndexStatus, Phase},
@@ -30,10 +29,7 @@ const CANNOT_CONVERT_INDEX_TO_UNIQUE: i32 = 359;
 const ROWS_EXPECTED: usize = 1024;
 
 /// Executes a command, and returns the indexes after it.
-pub(crate) async fn execute<R: Rt>(
-    shard: &Execution<'_, R>,
-    command: IndexCommand,
-) -> Result<Response> {
+pub(crate) async fn execute(shard: &Execution<'_>, command: IndexCommand) -> Result<Response> {
     let plans = &shard.replica.indexes().trees.plans;
     match command {
         IndexCommand::List => {}
@@ -69,10 +65,7 @@ pub(crate) async fn execute<R: Rt>(
 
 /// Creates the index that keeps `_id` unique under a collation, unless it is ready. Duplicates that
 /// the collection already has stay.
-pub(super) async fn ensure_id_index<R: Rt>(
-    shard: &Execution<'_, R>,
-    collation: &Document,
-) -> Result<()> {
+pub(super) async fn ensure_id_index(shard: &Execution<'_>, collation: &Document) -> Result<()> {
     let set = shard.indexes_for_write().await?;
     let is_ready = set.iter().any(|(it, _)| it.index.is_id() && it.phase == Phase::Ready);
     // A full disk accepts only deletes, which must not fail here.
@@ -84,8 +77,8 @@ pub(super) async fn ensure_id_index<R: Rt>(
 
 /// Changes the definitions, and waits until the change is applied. Transactions end before it,
 /// because their changes were checked against the old ones.
-async fn edit<R: Rt, T>(
-    shard: &Execution<'_, R>,
+async fn edit<T>(
+    shard: &Execution<'_>,
     change: impl Fn(&mut Definitions) -> Result<T>,
 ) -> Result<T> {
     let mut _drained;
@@ -109,7 +102,7 @@ async fn edit<R: Rt, T>(
     }
 }
 
-async fn create<R: Rt>(shard: &Execution<'_, R>, specs: &[Document]) -> Result<()> {
+async fn create(shard: &Execution<'_>, specs: &[Document]) -> Result<()> {
     let add = |indexes: &mut Definitions| {
         let (count, mut ids) = (indexes.all.len(), Vec::new());
         for spec in specs {
@@ -122,7 +115,7 @@ async fn create<R: Rt>(shard: &Execution<'_, R>, specs: &[Document]) -> Result<(
 }
 
 /// Makes all of these indexes ready. If one of them fails, drops those that are not.
-async fn complete<R: Rt>(shard: &Execution<'_, R>, ids: &[IndexId]) -> Result<()> {
+async fn complete(shard: &Execution<'_>, ids: &[IndexId]) -> Result<()> {
     let mut result = Ok(());
     for id in ids {
         if result.is_ok() {
@@ -144,7 +137,7 @@ async fn complete<R: Rt>(shard: &Execution<'_, R>, ids: &[IndexId]) -> Result<()
 }
 
 /// Waits for the build of an index. Fails if a document has no valid keys, or a duplicate.
-async fn validate<R: Rt>(shard: &Execution<'_, R>, id: IndexId) -> Result<()> {
+async fn validate(shard: &Execution<'_>, id: IndexId) -> Result<()> {
     let tree = shard.built_tree(id).await?.ok_or_else(aborted)?;
     let set = shard.indexes_for_write().await?;
     let (definition, _) = set.get(id).ok_or_else(aborted)?;
@@ -161,7 +154,7 @@ async fn validate<R: Rt>(shard: &Execution<'_, R>, id: IndexId) -> Result<()> {
     Ok(())
 }
 
-async fn advance<R: Rt>(shard: &Execution<'_, R>, ids: &[IndexId], phase: Phase) -> Result<()> {
+async fn advance(shard: &Execution<'_>, ids: &[IndexId], phase: Phase) -> Result<()> {
     edit(shard, |indexes| {
         for id in ids {
             let found = indexes.all.iter_mut().find(|it| it.id == *id).ok_or_else(aborted)?;
@@ -177,11 +170,7 @@ fn aborted() -> ErrorKind {
 }
 
 /// Fails if two documents have the same key.
-async fn check_unique<R: Rt>(
-    shard: &Execution<'_, R>,
-    id: IndexId,
-    index: &Arc<Index>,
-) -> Result<()> {
+async fn check_unique(shard: &Execution<'_>, id: IndexId, index: &Arc<Index>) -> Result<()> {
     let tree = shard.built_tree(id).await?.ok_or_else(aborted)?;
     let storage = shard.replica.storage();
     let time = storage.state().time;
@@ -201,7 +190,7 @@ async fn check_unique<R: Rt>(
     Ok(())
 }
 
-async fn alter<R: Rt>(shard: &Execution<'_, R>, name: &str, options: &Document) -> Result<()> {
+async fn alter(shard: &Execution<'_>, name: &str, options: &Document) -> Result<()> {
     let not_found = || Error::new(Code::INDEX_NOT_FOUND, format!("no ready index is named {name}"));
     let set = shard.indexes_for_write().await?;
     let ready = set.definitions.all.iter().filter(|definition| definition.phase == Phase::Ready);

@@ -3,6 +3,7 @@
 //! Index entries are written before the documents that they belong to, and flushes keep that order.
 //! After a crash an index is therefore never behind its shard, and the replay of the log writes the
 //! same entries again. An index that was not completely built starts over.
+use millpond_runtime::{Rt, Runtime};
 
 use super::{
     failure::{Result, of_store},
@@ -120,7 +121,7 @@ impl<'a> TreeWriter<'a> {
     /// Replaces the entries of the document with the key `id`, from `time` on.
     pub(super) async fn replace(
         &mut self,
-        rt: &impl millpond_runtime::Rt,
+        rt: &Runtime,
         (id, time): (&[u8], CommitTime),
         old: &Entries,
         new: &Entries,

@@ -8,7 +8,7 @@ use super::{
 use crate::evaluator::Evaluator;
 use millpond_bson::Document;
 use millpond_query::index::{Entries, Index, IndexId};
-use millpond_runtime::{Offset, Rt};
+use millpond_runtime::Offset;
 use millpond_shard::indexes::{Definition, Definitions};
 use std::{
     cell::{Cell, RefCell},
@@ -95,8 +95,8 @@ impl Indexes {
 }
 
 /// Returns the entries of a document, or the reason why it has no valid keys.
-pub(super) async fn entries_of<R: Rt>(
-    evaluator: &Evaluator<'_, R>,
+pub(super) async fn entries_of(
+    evaluator: &Evaluator<'_>,
     index: &Arc<Index>,
     document: &Document,
 ) -> Result<millpond_query::Result<Entries>> {

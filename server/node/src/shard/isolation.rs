@@ -43,7 +43,7 @@ pub(super) type Scope<'a> = Option<&'a [KeyRange]>;
 pub(super) struct Blocked(pub(super) Resource);
 
 /// Waits for the lock of a statement, and until no other transaction holds the resource.
-async fn lock<R: Rt>(shard: &Execution<'_, R>, resource: Resource) -> Result<Guard> {
+async fn lock(shard: &Execution<'_>, resource: Resource) -> Result<Guard> {
     loop {
         let guard = shard.leader.locks().lock(resource.clone()).await;
         if is_free(shard, &resource) {
@@ -55,13 +55,13 @@ async fn lock<R: Rt>(shard: &Execution<'_, R>, resource: Resource) -> Result<Gua
 }
 
 /// Whether no transaction but the request's own holds a resource.
-pub(super) fn is_free<R: Rt>(shard: &Execution<'_, R>, resource: &Resource) -> bool {
+pub(super) fn is_free(shard: &Execution<'_>, resource: &Resource) -> bool {
     let own = shard.membership.get().map(|membership| membership.id);
     shard.leader.workspaces(|all| all.holder(resource).is_none_or(|(id, _)| Some(id) == own))
 }
 
 /// Waits until a resource [is free](is_free). A transaction fails if that takes too long.
-pub(super) async fn await_free<R: Rt>(shard: &Execution<'_, R>, resource: &Resource) -> Result<()> {
+pub(super) async fn await_free(shard: &Execution<'_>, resource: &Resource) -> Result<()> {
     drop(shard.search_lock.take());
     let free = || shard.leader.wait_until(|| is_free(shard, resource));
     let Some(waiter) = shard.membership.get() else { return free().await };
@@ -93,8 +93,8 @@ fn in_use() -> Error {
 ///
 /// A transaction with a pinned snapshot reads that version, and locks it only in [`lock_unchanged`].
 /// Any other write locks the newest one.
-pub(super) async fn begin_change<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(super) async fn begin_change(
+    shard: &Execution<'_>,
     key: &Bytes,
 ) -> Result<(Option<Entry>, Option<Guard>)> {
     let resource = Resource::Document(key.clone());
@@ -117,11 +117,7 @@ pub(super) async fn begin_change<R: Rt>(
 /// Advances a snapshot at `time` that is not pinned, unless it has the newest version of a document.
 ///
 /// All that the transaction has read is locked, and so is the same at the later time.
-async fn advance_to_newest<R: Rt>(
-    shard: &Execution<'_, R>,
-    key: &[u8],
-    time: CommitTime,
-) -> Result<()> {
+async fn advance_to_newest(shard: &Execution<'_>, key: &[u8], time: CommitTime) -> Result<()> {
     let storage = shard.replica.storage();
     if let Some(end) = shard.leader.pending(|it| it.version(key).map(|_| it.state().end))? {
         shard.leader.wait_applied(end).await?;
@@ -136,15 +132,15 @@ async fn advance_to_newest<R: Rt>(
     Ok(())
 }
 
-async fn is_newest_at<R: Rt>(shard: &Execution<'_, R>, key: &[u8], at: CommitTime) -> Result<bool> {
+async fn is_newest_at(shard: &Execution<'_>, key: &[u8], at: CommitTime) -> Result<bool> {
     let then = shard.replica.storage().get(key, Time(at.0)).await?;
     Ok(shard.newest(key).await?.map(|it| it.offset) == then.map(|it| it.offset))
 }
 
 /// Gives the request's transaction the lock of a document that it is about to change. Fails if the
 /// document has changed since the snapshot.
-pub(super) async fn lock_unchanged<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(super) async fn lock_unchanged(
+    shard: &Execution<'_>,
     Membership { id, view, .. }: Membership,
     key: &Bytes,
 ) -> Result<()> {
@@ -161,7 +157,7 @@ pub(super) async fn lock_unchanged<R: Rt>(
 }
 
 /// Fails if the request's transaction must not see the newest version of a document.
-pub(super) async fn check_visible<R: Rt>(shard: &Execution<'_, R>, key: &[u8]) -> Result<()> {
+pub(super) async fn check_visible(shard: &Execution<'_>, key: &[u8]) -> Result<()> {
     let Some(view) = shard.membership.get().map(|it| it.view).filter(|view| view.is_pinned) else {
         return Ok(());
     };
@@ -173,7 +169,7 @@ pub(super) async fn check_visible<R: Rt>(shard: &Execution<'_, R>, key: &[u8]) -
 
 /// Makes sure that the request's transaction does not see an earlier version of a document than the
 /// newest. Advances its snapshot, or fails if that is pinned.
-pub(super) async fn require_newest<R: Rt>(shard: &Execution<'_, R>, key: &[u8]) -> Result<()> {
+pub(super) async fn require_newest(shard: &Execution<'_>, key: &[u8]) -> Result<()> {
     match shard.membership.get().map(|it| it.view) {
         Some(View { time, is_pinned: false }) => advance_to_newest(shard, key, time).await,
         _ => check_visible(shard, key).await,
@@ -185,8 +181,8 @@ fn changed_since_snapshot() -> Error {
 }
 
 /// Adds a change to the request's transaction, which holds the lock of its document.
-pub(super) fn buffer<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(super) fn buffer(
+    shard: &Execution<'_>,
     change: Change,
     replaced: Option<&Entry>,
     index_keys: Vec<(IndexId, Bytes)>,
@@ -202,7 +198,7 @@ pub(super) fn buffer<R: Rt>(
 
 /// Prepares a search for the documents that a write changes. Returns the time at which it reads;
 /// `None` for the newest versions.
-pub(super) async fn begin_search<R: Rt>(shard: &Execution<'_, R>) -> Result<Option<CommitTime>> {
+pub(super) async fn begin_search(shard: &Execution<'_>) -> Result<Option<CommitTime>> {
     let Some(Membership { view, .. }) = shard.membership.get() else {
         return await_acknowledged(shard, None).await.map(|()| None);
     };
@@ -211,7 +207,7 @@ pub(super) async fn begin_search<R: Rt>(shard: &Execution<'_, R>) -> Result<Opti
 }
 
 /// Gives a transaction a workspace at this shard, unless it has one.
-pub(super) async fn join<R: Rt>(shard: &Execution<'_, R>, membership: Membership) -> Result<()> {
+pub(super) async fn join(shard: &Execution<'_>, membership: Membership) -> Result<()> {
     let Membership { id, began, router, has_joined, .. } = membership;
     if !has_joined {
         let leader = &shard.leader;
@@ -226,7 +222,7 @@ pub(super) async fn join<R: Rt>(shard: &Execution<'_, R>, membership: Membership
 }
 
 /// Ends a write of a transaction. One that has locked nothing does not become a participant.
-pub(super) fn leave<R: Rt>(shard: &Execution<'_, R>, membership: Membership) -> Result<Joined> {
+pub(super) fn leave(shard: &Execution<'_>, membership: Membership) -> Result<Joined> {
     let holds_locks = membership.has_joined || shard.workspace(|own| own.holds_locks())?;
     if holds_locks {
         shard.workspace(Workspace::charge)??;
@@ -237,7 +233,7 @@ pub(super) fn leave<R: Rt>(shard: &Execution<'_, R>, membership: Membership) -> 
 }
 
 /// Fails if the request's transaction has lost its changes at this shard.
-pub(crate) fn check_joined<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
+pub(crate) fn check_joined(shard: &Execution<'_>) -> Result<()> {
     match shard.membership.get() {
         Some(membership) if membership.has_joined => shard.workspace(|_| ()),
         _ => Ok(()),
@@ -246,13 +242,13 @@ pub(crate) fn check_joined<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
 
 /// Waits until the shard has no transactions. Aborts those that stay open for too long. New ones
 /// wait until the result is dropped.
-pub(super) async fn drain<'a, R: Rt>(shard: &'a Execution<'_, R>) -> Result<Counted<'a>> {
+pub(super) async fn drain<'a>(shard: &'a Execution<'_>) -> Result<Counted<'a>> {
     drain_until(shard, |_| false).await
 }
 
 /// As [`drain`], but does not wait for the transactions that `may_remain` accepts.
-pub(super) async fn drain_until<'a, R: Rt>(
-    shard: &'a Execution<'_, R>,
+pub(super) async fn drain_until<'a>(
+    shard: &'a Execution<'_>,
     may_remain: fn(&Workspace) -> bool,
 ) -> Result<Counted<'a>> {
     let (leader, held) = (&shard.leader, shard.leader.hold_transactions());
@@ -267,18 +263,15 @@ pub(super) async fn drain_until<'a, R: Rt>(
 }
 
 /// Waits until the store has the changes of the transactions whose clients may have their reply.
-pub(super) async fn await_acknowledged<R: Rt>(
-    shard: &Execution<'_, R>,
-    scope: Scope<'_>,
-) -> Result<()> {
+pub(super) async fn await_acknowledged(shard: &Execution<'_>, scope: Scope<'_>) -> Result<()> {
     let applied = shard.replica.applied();
     await_prepared(shard, scope, |offset, _| offset < applied).await
 }
 
 /// Waits until the store has the changes of the prepared transactions that `counts` accepts by the
 /// offset and the time of their records, or until these are aborted.
-pub(super) async fn await_prepared<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(super) async fn await_prepared(
+    shard: &Execution<'_>,
     scope: Scope<'_>,
     counts: impl Fn(Offset, CommitTime) -> bool,
 ) -> Result<()> {
@@ -294,8 +287,8 @@ pub(super) async fn await_prepared<R: Rt>(
 }
 
 /// Waits until the state of some documents at `time` is final, and the store has it.
-pub(super) async fn settle<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(super) async fn settle(
+    shard: &Execution<'_>,
     time: CommitTime,
     scope: Scope<'_>,
 ) -> Result<()> {
@@ -317,11 +310,7 @@ fn ahead_of_clock(ahead_ms: i64) -> Error {
 /// ones, and until the store has those of `scope`.
 ///
 /// Fails while the collection is losing its name: at that time, another one may have had the name.
-pub(super) async fn close<R: Rt>(
-    shard: &Execution<'_, R>,
-    time: CommitTime,
-    scope: Scope<'_>,
-) -> Result<()> {
+pub(super) async fn close(shard: &Execution<'_>, time: CommitTime, scope: Scope<'_>) -> Result<()> {
     let state = shard.replica.storage().state();
     if time <= state.time {
         let plausible_ms = shard.host.physical_ms() + FUTURE_MS_MAX;

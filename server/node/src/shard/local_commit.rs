@@ -14,7 +14,7 @@ use super::{
 use crate::partition::Partition;
 use bytes::BytesMut;
 use millpond_log::{DiskUse, Lsn};
-use millpond_runtime::{GroupId, Rt};
+use millpond_runtime::GroupId;
 use millpond_shard::{
     CommitTime, TransactionId,
     pending::Pending,
@@ -23,14 +23,14 @@ use millpond_shard::{
 use std::rc::Rc;
 
 /// A transaction whose partitions all belong to this core.
-pub(crate) struct LocalCommit<'a, R: Rt> {
+pub(crate) struct LocalCommit<'a> {
     pub(crate) id: TransactionId,
     /// The participants; at least one.
-    pub(crate) shards: Vec<Execution<'a, R>>,
-    pub(crate) topics: Vec<(Rc<Partition<R>>, &'a Events)>,
+    pub(crate) shards: Vec<Execution<'a>>,
+    pub(crate) topics: Vec<(Rc<Partition>, &'a Events)>,
 }
 
-impl<R: Rt> LocalCommit<'_, R> {
+impl LocalCommit<'_> {
     /// Commits at a time after `after`, and waits until all shards show the changes. Returns
     /// [`Status::Declined`] if it has left the transaction as it was.
     pub(crate) async fn run(&self, after: CommitTime) -> Result<Status> {
@@ -41,8 +41,7 @@ impl<R: Rt> LocalCommit<'_, R> {
         let (lsn, time) = self.append(after).inspect_err(|cause| {
             self.shards.iter().for_each(|shard| shard.leader.end(cause.clone()));
         })?;
-        let follow =
-            |shard: &Execution<'_, R>| append::follow(&shard.partition, &shard.leader, lsn);
+        let follow = |shard: &Execution<'_>| append::follow(&shard.partition, &shard.leader, lsn);
         let ends = self.shards.iter().map(follow).collect::<Result<Vec<_>>>()?;
         for (shard, end) in self.shards.iter().zip(ends) {
             shard.leader.wait_visible(end).await?;
@@ -77,7 +76,7 @@ impl<R: Rt> LocalCommit<'_, R> {
 
     /// Returns the size of the changes and the events, unless a shard has closed the transaction.
     fn bytes(&self) -> Option<usize> {
-        let of_shard = |shard: &Execution<'_, R>| {
+        let of_shard = |shard: &Execution<'_>| {
             let leader = &shard.leader;
             leader
                 .workspaces(|all| all.get(&self.id).filter(|it| it.is_open()).map(Workspace::bytes))
@@ -107,7 +106,7 @@ impl<R: Rt> LocalCommit<'_, R> {
     }
 
     /// Stages the changes of one shard, and returns their batch.
-    fn stage(&self, shard: &Execution<'_, R>, time: CommitTime) -> Result<(GroupId, BytesMut)> {
+    fn stage(&self, shard: &Execution<'_>, time: CommitTime) -> Result<(GroupId, BytesMut)> {
         commit_at_once(shard, self.id, time)?;
         let batch = shard.leader.pending(Pending::take_batch)?.expect("the commit is staged");
         append::check_continues(&shard.partition, &shard.leader, &batch)?;

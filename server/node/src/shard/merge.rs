@@ -48,8 +48,8 @@ enum Merged {
 ///
 /// `record` makes a conflict of the document with this `{_id: ...}` durable. Its last argument is
 /// the error of an index that has refused the loser.
-pub(crate) async fn merge<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(crate) async fn merge(
+    shard: &Execution<'_>,
     role: &Rc<Role>,
     changes: Vec<Shipped>,
     record: impl AsyncFn(&Document, Conflict, Option<String>) -> Result<()>,
@@ -69,8 +69,8 @@ pub(crate) async fn merge<R: Rt>(
 }
 
 /// Drops the indexes in which a document has no valid keys, or all if it has too many keys.
-async fn drop_refusing<R: Rt>(
-    shard: &Execution<'_, R>,
+async fn drop_refusing(
+    shard: &Execution<'_>,
     role: &Role,
     key: &Bytes,
     document: &Document,
@@ -95,17 +95,17 @@ async fn drop_refusing<R: Rt>(
 }
 
 /// Waits until the log has all changes that were accepted so far, also those of transactions.
-pub(crate) async fn drain<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
+pub(crate) async fn drain(shard: &Execution<'_>) -> Result<()> {
     let _drained = isolation::drain(shard).await?;
     settle(shard).await
 }
 
-async fn settle<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
+async fn settle(shard: &Execution<'_>) -> Result<()> {
     shard.leader.wait_applied(shard.leader.pending(|pending| pending.state().end)?).await
 }
 
-async fn merge_one<R: Rt>(
-    shard: &Execution<'_, R>,
+async fn merge_one(
+    shard: &Execution<'_>,
     role: &Rc<Role>,
     shipped: &Shipped,
     record: &impl AsyncFn(&Document, Conflict, Option<String>) -> Result<()>,
@@ -157,8 +157,8 @@ async fn merge_one<R: Rt>(
     }
 }
 
-async fn decide_on<R: Rt>(
-    shard: &Execution<'_, R>,
+async fn decide_on(
+    shard: &Execution<'_>,
     role: &Role,
     local: Option<Versioned>,
     Shipped { state: remote, source, .. }: &Shipped,
@@ -212,8 +212,8 @@ fn change_to(
     }
 }
 
-fn stage<R: Rt>(
-    shard: &Execution<'_, R>,
+fn stage(
+    shard: &Execution<'_>,
     role: &Rc<Role>,
     change: Change,
     replaced: Option<Entry>,
@@ -242,8 +242,8 @@ fn stage<R: Rt>(
 
 /// Returns the memory of a change, and its keys in the current indexes. No await may separate this
 /// from [`stage`].
-async fn prepare<R: Rt>(
-    shard: &Execution<'_, R>,
+async fn prepare(
+    shard: &Execution<'_>,
     change: &Change,
 ) -> Result<(MemoryPermit, Option<IndexKeys>)> {
     loop {

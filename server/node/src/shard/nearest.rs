@@ -21,8 +21,8 @@ const ROWS_EXPECTED: usize = 1024;
 type Search = Movable<(VectorSearch, Context)>;
 
 /// Plans the `$vectorSearch` with the argument `spec`, for a read at `time`.
-pub(super) async fn plan<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(super) async fn plan(
+    shard: &Execution<'_>,
     request: &PlanRequest,
     spec: Document,
     time: CommitTime,
@@ -54,8 +54,8 @@ fn parsed(search: &(VectorSearch, Context)) -> &VectorSearch {
     &search.0
 }
 
-async fn scan_index<R: Rt>(
-    shard: &Execution<'_, R>,
+async fn scan_index(
+    shard: &Execution<'_>,
     search: &mut Search,
     entries: Leg,
     time: CommitTime,
@@ -74,8 +74,8 @@ async fn scan_index<R: Rt>(
     Ok(candidates.into_ranges())
 }
 
-async fn rank_exactly<R: Rt>(
-    shard: &Execution<'_, R>,
+async fn rank_exactly(
+    shard: &Execution<'_>,
     search: &mut Search,
     documents: Leg,
     time: CommitTime,

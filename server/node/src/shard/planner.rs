@@ -29,8 +29,8 @@ pub(super) struct Choice {
 }
 
 /// The planning of one statement.
-pub(super) struct Planner<'a, R: Rt> {
-    pub(super) shard: &'a Execution<'a, R>,
+pub(super) struct Planner<'a> {
+    pub(super) shard: &'a Execution<'a>,
     /// The time that the statement reads at; `None` for the newest.
     pub(super) time: Option<CommitTime>,
     /// Whether all its pages read at that time. Otherwise each reads the newest state, however long
@@ -41,7 +41,7 @@ pub(super) struct Planner<'a, R: Rt> {
     pub(super) explains: bool,
 }
 
-impl<R: Rt> Planner<'_, R> {
+impl Planner<'_> {
     /// Chooses the plan for a statement. Fails if its hints cannot be followed.
     pub(super) async fn choose<S: Selection + Parsed>(
         &self,

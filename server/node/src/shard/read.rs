@@ -30,10 +30,7 @@ const EXAMINED_MAX: u64 = 100_000;
 const EXAMINED_BYTES_MAX: usize = 64 << 20;
 
 /// Chooses the keys that the scans of a query read.
-pub(crate) async fn plan<R: Rt>(
-    shard: &Execution<'_, R>,
-    request: PlanRequest,
-) -> Result<Response> {
+pub(crate) async fn plan(shard: &Execution<'_>, request: PlanRequest) -> Result<Response> {
     let (time, seed) = (read_time(shard, request.concern, None).await?, shard.rt().rand());
     let _snapshot = shard.replica.storage().try_pin(time)?;
     if let Some(spec) = request.vector_search.clone() {
@@ -56,7 +53,7 @@ pub(crate) async fn plan<R: Rt>(
 }
 
 /// Reads one page. Its documents share buffers, so a caller that keeps only some must copy them.
-pub(crate) async fn scan<R: Rt>(shard: &Execution<'_, R>, mut scan: Scan) -> Result<Response> {
+pub(crate) async fn scan(shard: &Execution<'_>, mut scan: Scan) -> Result<Response> {
     let scope = (scan.index.is_none() && scan.order == Order::Keys).then_some(&scan.ranges[..]);
     let (time, storage) = (read_time(shard, scan.concern, scope).await?, shard.replica.storage());
     let _snapshot = storage.try_pin(time)?;
@@ -116,10 +113,7 @@ pub(crate) async fn scan<R: Rt>(shard: &Execution<'_, R>, mut scan: Scan) -> Res
 }
 
 /// Returns the number and the size of the documents.
-pub(crate) async fn stats<R: Rt>(
-    shard: &Execution<'_, R>,
-    concern: ReadConcern,
-) -> Result<Response> {
+pub(crate) async fn stats(shard: &Execution<'_>, concern: ReadConcern) -> Result<Response> {
     if matches!(concern, ReadConcern::Snapshot | ReadConcern::At(_)) {
         let message = "the statistics of a collection cannot be read from a snapshot";
         return Err(Error::new(Code::INVALID_OPTIONS, message).into());
@@ -142,8 +136,8 @@ fn skip_through(ranges: &mut Vec<KeyRange>, key: &[u8], direction: Direction) {
 }
 
 /// Waits until the store satisfies a read concern, and returns the time to read at.
-async fn read_time<R: Rt>(
-    shard: &Execution<'_, R>,
+async fn read_time(
+    shard: &Execution<'_>,
     concern: ReadConcern,
     scope: Scope<'_>,
 ) -> Result<CommitTime> {
@@ -175,7 +169,7 @@ async fn read_time<R: Rt>(
 }
 
 /// Waits until the store has every change that a client or a consumer may have seen.
-pub(super) async fn catch_up<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
+pub(super) async fn catch_up(shard: &Execution<'_>) -> Result<()> {
     shard.confirm_leadership().await?;
     shard.leader.wait_applied(shard.partition.state().map_err(of_partition)?.high_watermark).await
 }

@@ -48,8 +48,8 @@ impl Found {
 }
 
 /// A scan of one [`Leg`] of a plan.
-pub(super) struct Reader<'a, R: Rt> {
-    shard: &'a Execution<'a, R>,
+pub(super) struct Reader<'a> {
+    shard: &'a Execution<'a>,
     cursor: Cursor<'a>,
     documents: Snapshot,
     index: Option<Snapshot>,
@@ -66,11 +66,11 @@ pub(super) struct Reader<'a, R: Rt> {
     pub(super) stopped_at: Option<Bytes>,
 }
 
-impl<'a, R: Rt> Reader<'a, R> {
+impl<'a> Reader<'a> {
     /// Opens a scan for a caller that expects to need `rows_expected` keys. Waits if this replica is
     /// still building the index.
     pub(super) async fn open(
-        shard: &'a Execution<'a, R>,
+        shard: &'a Execution<'a>,
         leg: Leg,
         direction: Direction,
         time: CommitTime,
@@ -187,11 +187,7 @@ impl<'a, R: Rt> Reader<'a, R> {
 }
 
 /// Returns the keys of a leg that the request's transaction has written, the first one last.
-fn own_keys<R: Rt>(
-    shard: &Execution<'_, R>,
-    leg: &Leg,
-    direction: Direction,
-) -> Vec<(Bytes, Bytes)> {
+fn own_keys(shard: &Execution<'_>, leg: &Leg, direction: Direction) -> Vec<(Bytes, Bytes)> {
     if shard.membership.get().is_none() {
         return Vec::new();
     }

@@ -21,8 +21,8 @@ const EXAMINED_MAX: u64 = 100_000;
 const STAGES_BYTES_MAX: usize = 17 << 20;
 
 /// Reads one page, and returns the results of the reduction in place of its documents.
-pub(crate) async fn reduce<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(crate) async fn reduce(
+    shard: &Execution<'_>,
     mut scan: Scan,
     reduction: Reduction,
 ) -> Result<Response> {
@@ -57,16 +57,16 @@ pub(crate) async fn reduce<R: Rt>(
 }
 
 /// A running reduction, and its memory.
-struct Stages<'a, R: Rt> {
-    shard: &'a Execution<'a, R>,
+struct Stages<'a> {
+    shard: &'a Execution<'a>,
     pipeline: Movable<Pipeline>,
     results: Vec<Document>,
     results_bytes: usize,
     charge: Charge,
 }
 
-impl<'a, R: Rt> Stages<'a, R> {
-    async fn parse(shard: &'a Execution<'a, R>, reduction: Reduction) -> Result<Self> {
+impl<'a> Stages<'a> {
+    async fn parse(shard: &'a Execution<'a>, reduction: Reduction) -> Result<Self> {
         let Reduction { stages, collation, now_ms } = reduction;
         let (stages, time, seed) = (Array::from_iter(stages), shard.now(), shard.rt().rand());
         let parse = move |effort| {

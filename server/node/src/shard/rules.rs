@@ -35,7 +35,7 @@ impl Enforcer {
     }
 
     /// Gives the shard what it needs to enforce the rules. Call it before a transaction joins.
-    pub(super) async fn prepare<R: Rt>(&self, shard: &Execution<'_, R>) -> Result<()> {
+    pub(super) async fn prepare(&self, shard: &Execution<'_>) -> Result<()> {
         match &self.rules.id_collation {
             Some(collation) => Box::pin(index_commands::ensure_id_index(shard, collation)).await,
             None => Ok(()),
@@ -68,9 +68,9 @@ impl Enforcer {
 
     /// Fails if the collection does not accept the change of the version `before`. Marks an insert
     /// into a capped collection.
-    pub(super) async fn admit<R: Rt>(
+    pub(super) async fn admit(
         &mut self,
-        shard: &Execution<'_, R>,
+        shard: &Execution<'_>,
         before: Option<&Document>,
         change: &mut Change,
     ) -> Result<()> {
@@ -87,9 +87,9 @@ impl Enforcer {
         Ok(())
     }
 
-    async fn validate<R: Rt>(
+    async fn validate(
         &mut self,
-        shard: &Execution<'_, R>,
+        shard: &Execution<'_>,
         versions: (Option<Document>, Document),
     ) -> Result<()> {
         let Some(validation) = &self.rules.validation else { return Ok(()) };

@@ -23,8 +23,8 @@ const READ_BYTES: usize = 1 << 20;
 /// Returns a recent state of the store, and the versions in which that of `time` differs from it.
 ///
 /// The caller has [settled](super::isolation::settle) the time.
-pub(super) fn open<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(super) fn open(
+    shard: &Execution<'_>,
     leg: &Leg,
     direction: Direction,
     time: CommitTime,
@@ -41,8 +41,8 @@ pub(super) fn open<R: Rt>(
 }
 
 /// Returns the key of the next document that has changed since the time.
-pub(super) async fn next_key<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(super) async fn next_key(
+    shard: &Execution<'_>,
     replaced: &mut Replaced,
 ) -> Result<Option<Bytes>> {
     loop {
@@ -56,7 +56,7 @@ pub(super) async fn next_key<R: Rt>(
 
 /// Reads the log for the next keys of a scan. If this future is dropped, the scan must be dropped
 /// too. The next scan continues where it has stopped.
-async fn read_window<R: Rt>(shard: &Execution<'_, R>, replaced: &mut Replaced) -> Result<()> {
+async fn read_window(shard: &Execution<'_>, replaced: &mut Replaced) -> Result<()> {
     let (pasts, time) = (shard.replica.pasts(), replaced.time);
     let window = replaced.enter_window(&mut pasts.borrow_mut(), shard.host.query_memory());
     let Some(past) = window else { return Ok(()) };

@@ -8,7 +8,7 @@ use crate::partition::regional::Role;
 use millpond_bson::Document;
 use millpond_metadata::catalog::regions::Mode;
 use millpond_query::{Code, Error};
-use millpond_runtime::{Offset, Rt};
+use millpond_runtime::Offset;
 use millpond_shard::{
     record::{Change, Provenance},
     version::{Stamp, Version, Versioned},
@@ -18,7 +18,7 @@ use millpond_shard::{
 pub(super) const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// Fails if this region must not accept the request's write at the moment.
-pub(super) fn check_writable<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
+pub(super) fn check_writable(shard: &Execution<'_>) -> Result<()> {
     let regional = &shard.partition.regional;
     if shard.membership.get().is_some() && regional.role().is_some_and(|it| it.mode == Mode::Quorum)
     {
@@ -33,10 +33,7 @@ pub(super) fn check_writable<R: Rt>(shard: &Execution<'_, R>) -> Result<()> {
 ///
 /// A home keeps its own writes and those that it has taken over. It does not know what the homes
 /// between an older write and itself have decided.
-pub(super) async fn check_recallable<R: Rt>(
-    shard: &Execution<'_, R>,
-    offset: Offset,
-) -> Result<()> {
+pub(super) async fn check_recallable(shard: &Execution<'_>, offset: Offset) -> Result<()> {
     let partition = &shard.partition;
     let Some(role) = partition.regional.role().filter(|role| role.epoch > 2) else { return Ok(()) };
     let record = partition.log.read_record(partition.group, offset).await.map_err(of_log)?;
@@ -51,14 +48,14 @@ pub(super) async fn check_recallable<R: Rt>(
 }
 
 /// Returns the stamp of a change that is made now.
-pub(super) fn stamp<R: Rt>(shard: &Execution<'_, R>, role: &Role) -> Result<Stamp> {
+pub(super) fn stamp(shard: &Execution<'_>, role: &Role) -> Result<Stamp> {
     let time = shard.leader.pending(|pending| pending.next_time(shard.now()))?;
     Ok(Stamp { epoch: role.epoch, time, region: role.me })
 }
 
 /// Returns the version of a document whose lock the caller holds; `None` if it never existed.
-pub(super) async fn newest<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(super) async fn newest(
+    shard: &Execution<'_>,
     role: &Role,
     key: &[u8],
 ) -> Result<Option<Version>> {
@@ -81,8 +78,8 @@ pub(super) async fn newest<R: Rt>(
 }
 
 /// Returns the provenance of a client's change of the document `before`.
-pub(super) async fn of_write<R: Rt>(
-    shard: &Execution<'_, R>,
+pub(super) async fn of_write(
+    shard: &Execution<'_>,
     role: &Role,
     before: Option<&Document>,
     change: &Change,

@@ -65,8 +65,8 @@ enum Found {
 }
 
 /// One attempt of a write.
-pub(crate) struct Writer<'a, R: Rt> {
-    shard: &'a Execution<'a, R>,
+pub(crate) struct Writer<'a> {
+    shard: &'a Execution<'a>,
     write: &'a Write,
     /// What earlier attempts have changed.
     history: History,
@@ -82,8 +82,8 @@ pub(crate) struct Writer<'a, R: Rt> {
     rules: Enforcer,
 }
 
-impl<'a, R: Rt> Writer<'a, R> {
-    pub(crate) fn new(shard: &'a Execution<'a, R>, write: &'a Write) -> Self {
+impl<'a> Writer<'a> {
+    pub(crate) fn new(shard: &'a Execution<'a>, write: &'a Write) -> Self {
         Self {
             shard,
             write,

@@ -9,17 +9,14 @@ use crate::{
 use millpond_bson::{Document, doc, key::Direction};
 use millpond_metadata::catalog::{Collection, CollectionChange, Namespace};
 use millpond_query::{Context, Filter};
-use millpond_runtime::{
-    GroupId, Rt, SchedulingClass,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{GroupId, Rt, SchedulingClass, sim::Sim};
 use millpond_shard::*;
 use std::{rc::Rc, time::Duration};
 use tokio::sync::oneshot;
 
 #[derive(Clone)]
 struct Shard {
-    core: Rc<Core<SimRt>>,
+    core: Rc<Core>,
     group: GroupId,
 }
 

@@ -2,7 +2,7 @@
 //! the directory. After a power cut the file has either its old or its new contents.
 
 use bytes::BufMut;
-use millpond_runtime::{File as _, IoBuf, IoError, Open, Rt, limits::BLOCK_BYTES};
+use millpond_runtime::{File as _, IoBuf, IoError, Open, Rt, Runtime, limits::BLOCK_BYTES};
 use std::{io, path::Path};
 
 /// Returns the name of the temporary file.
@@ -11,7 +11,7 @@ pub(super) fn temp_name(name: &str) -> String {
 }
 
 /// Reads the file without validating it; `None` if it does not exist.
-pub(super) async fn read<R: Rt>(rt: &R, path: &Path) -> Result<Option<Vec<u8>>, IoError> {
+pub(super) async fn read(rt: &Runtime, path: &Path) -> Result<Option<Vec<u8>>, IoError> {
     let file = match rt.open(path, Open::Read).await {
         Ok(file) => file,
         Err(IoError::Disk { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
@@ -26,8 +26,8 @@ pub(super) async fn read<R: Rt>(rt: &R, path: &Path) -> Result<Option<Vec<u8>>, 
 
 /// Atomically replaces the file with `bytes`, at most one block, padded with zeros. The contents
 /// are durable on return.
-pub(super) async fn replace<R: Rt>(
-    rt: &R,
+pub(super) async fn replace(
+    rt: &Runtime,
     dir: &Path,
     name: &str,
     mut bytes: Vec<u8>,

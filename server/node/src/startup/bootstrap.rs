@@ -30,7 +30,7 @@ const WATCH: Duration = Duration::from_millis(2_500);
 /// Interval of the check on a single node that is serving.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Whether this start must check for an existing cluster. `initialized` is true if the node has
     /// served before.
     pub fn needs_bootstrap_check(&self, initialized: bool) -> bool {

@@ -14,7 +14,7 @@
 use super::atomic_file;
 use crate::shared::StartFailed;
 use bytes::BufMut;
-use millpond_runtime::{Rt, codec::Reader};
+use millpond_runtime::{Rt, Runtime, codec::Reader};
 use std::path::Path;
 
 const NAME: &str = "age";
@@ -77,8 +77,8 @@ fn decode(bytes: &[u8]) -> Result<GenerationFile, String> {
 
 /// Increments the disk generation and returns the new contents once they are durable. `time_ms`
 /// returns the time to save in place of the given one.
-pub async fn increment<R: Rt>(
-    rt: &R,
+pub async fn increment(
+    rt: &Runtime,
     data: &Path,
     time_ms: impl Fn(Option<i64>) -> Option<i64>,
 ) -> Result<GenerationFile, StartFailed> {
@@ -90,12 +90,12 @@ pub async fn increment<R: Rt>(
 }
 
 /// Records that the journals have been initialized.
-pub async fn mark_initialized<R: Rt>(rt: &R, data: &Path) -> Result<GenerationFile, StartFailed> {
+pub async fn mark_initialized(rt: &Runtime, data: &Path) -> Result<GenerationFile, StartFailed> {
     change(rt, data, |before| Some(GenerationFile { initialized: true, ..before })).await
 }
 
-async fn change<R: Rt>(
-    rt: &R,
+async fn change(
+    rt: &Runtime,
     data: &Path,
     to: impl Fn(GenerationFile) -> Option<GenerationFile>,
 ) -> Result<GenerationFile, StartFailed> {
@@ -111,7 +111,7 @@ async fn change<R: Rt>(
     Ok(now)
 }
 
-async fn read<R: Rt>(rt: &R, path: &Path) -> Result<GenerationFile, String> {
+async fn read(rt: &Runtime, path: &Path) -> Result<GenerationFile, String> {
     let bytes = atomic_file::read(rt, path).await.map_err(|e| e.to_string())?;
     bytes.map_or_else(|| Ok(GenerationFile::default()), |bytes| decode(&bytes))
 }
@@ -123,7 +123,7 @@ mod tests {
     use millpond_runtime::sim::{Sim, for_seeds};
 
     fn counted(sim: &Sim) -> u64 {
-        let count = |rt: millpond_runtime::sim::SimRt| async move {
+        let count = |rt: millpond_runtime::Runtime| async move {
             rt.create_dir_all(&config().data).await.expect("made");
             increment(&rt, &config().data, |_| None).await.expect("counted").count
         };

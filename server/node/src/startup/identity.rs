@@ -18,7 +18,7 @@ use crate::{
 };
 use bytes::BufMut;
 use millpond_metadata::catalog::FOUNDER;
-use millpond_runtime::{IoError, Rt, codec::Reader, limits::BLOCK_BYTES};
+use millpond_runtime::{IoError, Rt, Runtime, codec::Reader, limits::BLOCK_BYTES};
 use millpond_wire::messages::JoinReply;
 use std::path::{Path, PathBuf};
 
@@ -86,8 +86,8 @@ pub fn decode(bytes: &[u8]) -> Result<Identity, String> {
 ///
 /// A joining node gets its identity from the cluster, whose response is stored in `joined`. Log
 /// directories are added if there are more cores than directories.
-pub async fn establish<R: Rt>(
-    rt: &R,
+pub async fn establish(
+    rt: &Runtime,
     config: &NodeConfig,
     cores: usize,
     joined: &mut Option<JoinReply>,
@@ -138,8 +138,8 @@ pub async fn establish<R: Rt>(
 }
 
 /// Creates the identity of a new node by bootstrapping or joining a cluster.
-async fn create<R: Rt>(
-    rt: &R,
+async fn create(
+    rt: &Runtime,
     config: &NodeConfig,
     cores: u16,
     joined: &mut Option<JoinReply>,
@@ -172,7 +172,7 @@ pub fn path(data: &Path) -> PathBuf {
 }
 
 /// Reads the node's identity; `None` if the file does not exist.
-pub(super) async fn read<R: Rt>(rt: &R, data: &Path) -> Result<Option<Identity>, StartFailed> {
+pub(super) async fn read(rt: &Runtime, data: &Path) -> Result<Option<Identity>, StartFailed> {
     let path = data.join(NAME);
     let failed = |why: String| {
         StartFailed::new(

@@ -16,7 +16,10 @@ use bytes::BytesMut;
 use millpond_metadata::catalog::{
     DISK_GENERATION_INTERVAL, DiskGeneration, META_GROUP, Node, NodeState,
 };
-use millpond_runtime::{Conn, ConnWrite as _, NodeId, Rt, SchedulingClass, rt::timeout};
+use millpond_runtime::{
+    Conn, ConnWrite as _, NodeId, Rt, Runtime, SchedulingClass, SocketRead, SocketWrite,
+    rt::timeout,
+};
 use millpond_wire::{
     frame::{Flags, encode},
     messages::{Code, Failure, Hello, JoinCluster, JoinReply, Kind, NodeInfo, Welcome},
@@ -52,8 +55,8 @@ fn expected_node_info(config: &NodeConfig, identity: Option<Identity>, cores: us
 }
 
 /// Sends a join request to the seed nodes until one accepts it.
-pub(super) async fn request_join<R: Rt>(
-    rt: &R,
+pub(super) async fn request_join(
+    rt: &Runtime,
     config: &NodeConfig,
     identity: Option<Identity>,
     cores: usize,
@@ -108,10 +111,10 @@ enum JoinError {
 
 /// Opens a native connection for cluster requests. Returns the handshake response, both halves and
 /// any bytes received after the response.
-pub(super) async fn open_native<R: Rt>(
-    rt: &R,
+pub(super) async fn open_native(
+    rt: &Runtime,
     at: SocketAddr,
-) -> Result<(Welcome, <R::Conn as Conn>::Read, <R::Conn as Conn>::Write, BytesMut), String> {
+) -> Result<(Welcome, SocketRead, SocketWrite, BytesMut), String> {
     let conn = rt.dial(at).await.map_err(|e| e.to_string())?;
     let (mut read, mut write) = conn.split();
     let mut buf = BytesMut::new();
@@ -120,8 +123,8 @@ pub(super) async fn open_native<R: Rt>(
     Ok((welcome, read, write, buf))
 }
 
-async fn try_join<R: Rt>(
-    rt: &R,
+async fn try_join(
+    rt: &Runtime,
     at: SocketAddr,
     request: &JoinCluster,
 ) -> Result<JoinReply, JoinError> {
@@ -155,7 +158,7 @@ pub(super) fn nodes_of(reply: &JoinReply) -> Vec<(u64, Node)> {
     reply.nodes.iter().filter_map(|node| Some((node.node_id, from_wire(node).ok()?))).collect()
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Handles a node's request to join or to register its address. Only the leader of the meta
     /// group can apply it.
     pub async fn join(self: &Rc<Self>, request: JoinCluster) -> Result<JoinReply, Failure> {

@@ -32,18 +32,18 @@ use crate::{
 };
 use millpond_log::{Log, LogConfig, LogError};
 use millpond_metadata::catalog::{Catalog, CatalogError, LogDirId, META_GROUP};
-use millpond_runtime::{Rt, mailbox::Sender};
+use millpond_runtime::{Rt, Runtime, mailbox::Sender};
 use millpond_store::Store;
 use millpond_wire::messages::{Failure, JoinReply};
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 /// Opens this core's log directories sequentially: the log of each, and then its store.
-pub async fn open_log_dirs<R: Rt>(
-    rt: &R,
+pub async fn open_log_dirs(
+    rt: &Runtime,
     config: &NodeConfig,
     identity: Identity,
     cores: usize,
-) -> Result<BTreeMap<LogDirId, (Log<R>, Store)>, StartFailed> {
+) -> Result<BTreeMap<LogDirId, (Log, Store)>, StartFailed> {
     let mut logs = BTreeMap::new();
     let here = (0..identity.log_dirs)
         .filter(|log_dir| usize::from(*log_dir) % cores == usize::from(rt.core().0));
@@ -87,14 +87,14 @@ pub async fn open_log_dirs<R: Rt>(
 }
 
 /// Creates a core that owns `logs`, with an empty catalog, and starts to track their leaders.
-pub fn create_core<R: Rt>(
-    rt: R,
+pub fn create_core(
+    rt: Runtime,
     config: Arc<NodeConfig>,
     shared: Arc<Shared>,
     identity: Identity,
-    logs: BTreeMap<LogDirId, (Log<R>, Store)>,
-    mesh: Vec<Sender<Call<R>>>,
-) -> Rc<Core<R>> {
+    logs: BTreeMap<LogDirId, (Log, Store)>,
+    mesh: Vec<Sender<Call>>,
+) -> Rc<Core> {
     let core = Core::new(rt, config, shared, identity, logs, mesh);
     core.watch_leaders();
     core
@@ -103,8 +103,8 @@ pub fn create_core<R: Rt>(
 /// Loads the catalog and installs it on all cores. Core 0 only.
 ///
 /// `joined` is the join response, if any. If `initialized` is set, the catalog must already exist.
-pub async fn load_catalog<R: Rt>(
-    core: &Rc<Core<R>>,
+pub async fn load_catalog(
+    core: &Rc<Core>,
     joined: Option<JoinReply>,
     initialized: bool,
 ) -> Result<(), StartFailed> {
@@ -223,7 +223,7 @@ pub async fn load_catalog<R: Rt>(
 
 /// Rejects a disk generation older than the local catalog's: the generation file was rolled back
 /// without the journals.
-fn check_disk_generation<R: Rt>(core: &Core<R>, catalog: &Catalog) -> Result<(), StartFailed> {
+fn check_disk_generation(core: &Core, catalog: &Catalog) -> Result<(), StartFailed> {
     let (node, generation) = (core.identity.node_id, core.shared.disk_generation());
     match catalog.node(node).map(|node| node.age).filter(|known| !generation.is_at_least(*known)) {
         None => Ok(()),

@@ -13,7 +13,7 @@ use crate::{NodeConfig, config::log_dir_name, internal_topic, shared::StartFaile
 use millpond_log::{HardState, Log, LogConfig, LogError, Members};
 use millpond_metadata::catalog::{Catalog, LogDirId, META, META_GROUP};
 use millpond_raft::Membership;
-use millpond_runtime::{GroupId, NodeId, Rt};
+use millpond_runtime::{GroupId, NodeId, Rt, Runtime};
 use std::collections::BTreeMap;
 
 /// State of a local replica, for judging what a forced recovery would lose.
@@ -37,8 +37,8 @@ pub struct SurvivingReplica {
 
 /// Lists all replicas of a stopped node and makes each `chosen` one (by topic and partition) the
 /// only member of its group.
-pub async fn recover<R: Rt>(
-    rt: &R,
+pub async fn recover(
+    rt: &Runtime,
     config: &NodeConfig,
     chosen: impl Fn(&str, u32) -> bool,
 ) -> Result<Vec<SurvivingReplica>, StartFailed> {
@@ -92,8 +92,8 @@ pub async fn recover<R: Rt>(
 }
 
 /// Inspects one group and recovers it if `act` is set; `None` if it is unreplicated.
-async fn recover_group<R: Rt>(
-    log: &Log<R>,
+async fn recover_group(
+    log: &Log,
     group: GroupId,
     node: NodeId,
     (topic, partition): (String, u32),

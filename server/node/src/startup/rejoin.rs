@@ -9,7 +9,7 @@
 
 use super::join::open_native;
 use crate::{Core, shared::StartFailed};
-use millpond_runtime::{Rt, rt::timeout};
+use millpond_runtime::{Rt, Runtime, rt::timeout};
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 /// How long an address of `--join` may take to name its cluster. Nodes that are down must not delay
@@ -28,7 +28,7 @@ enum SeedCluster {
 }
 
 /// Refuses to start a node whose data directory does not belong to the cluster that `--join` names.
-pub async fn check<R: Rt>(core: &Core<R>) -> Result<(), StartFailed> {
+pub async fn check(core: &Core) -> Result<(), StartFailed> {
     let config = &core.config;
     if config.join.is_empty() {
         return Ok(());
@@ -83,8 +83,8 @@ fn decide(named: &SeedCluster, is_expected: bool) -> Result<(), String> {
 }
 
 /// Probes addresses for their cluster id in turn, until one belongs to `own`.
-async fn clusters_at<R: Rt>(
-    rt: &R,
+async fn clusters_at(
+    rt: &Runtime,
     addresses: &[SocketAddr],
     own: &str,
     is_member: impl Fn(SocketAddr) -> bool,

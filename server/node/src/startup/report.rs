@@ -2,7 +2,7 @@
 
 use crate::{Core, mesh, partition_info::Bounds, regions::RegionMetrics};
 use millpond_log::LogStats;
-use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::to_next};
+use millpond_runtime::{Nanos, Rt, Runtime, SchedulingClass, rt::to_next};
 use millpond_telemetry::metrics::{
     CoreSnapshot, JournalSnapshot, LagSnapshot, PeerRegionSnapshot, QueueSnapshot, RaftCounters,
     RegionSnapshot, TOPICS_MAX, TopicSnapshot,
@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const EXPENSIVE_EVERY: u64 = 5;
 
 /// Spawns the reporting task, which runs until the core is dropped.
-pub fn start<R: Rt>(core: &Rc<Core<R>>, busy: fn(&R) -> Nanos) {
+pub fn start(core: &Rc<Core>, busy: fn(&Runtime) -> Nanos) {
     let (rt, here) = (core.rt.clone(), Rc::downgrade(core));
     core.rt.spawn("report", SchedulingClass::Serve, async move {
         let began = rt.mono();
@@ -56,7 +56,7 @@ pub fn start<R: Rt>(core: &Rc<Core<R>>, busy: fn(&R) -> Nanos) {
     });
 }
 
-fn region_snapshot<R: Rt>(core: &Core<R>) -> Option<RegionSnapshot> {
+fn region_snapshot(core: &Core) -> Option<RegionSnapshot> {
     let catalog = core.catalog.borrow();
     catalog.regions().me()?;
     let RegionMetrics { has_lease, conflicts, stalled, regions } = core.region_metrics();
@@ -81,7 +81,7 @@ fn region_snapshot<R: Rt>(core: &Core<R>) -> Option<RegionSnapshot> {
 }
 
 /// The counters of this moment, with the gauges filled in.
-async fn take_snapshot<R: Rt>(core: &Rc<Core<R>>) -> CoreSnapshot {
+async fn take_snapshot(core: &Rc<Core>) -> CoreSnapshot {
     let mut snapshot = core.counters.borrow().clone();
     let (mut journal, mut tail) = (JournalSnapshot::default(), 0);
     for log in core.log_dirs.logs() {
@@ -136,7 +136,7 @@ async fn take_snapshot<R: Rt>(core: &Rc<Core<R>>) -> CoreSnapshot {
 }
 
 /// Returns the consumer lag of this core's groups and the number of entries omitted by the limit.
-async fn lags<R: Rt>(core: &Rc<Core<R>>) -> (Vec<LagSnapshot>, u64) {
+async fn lags(core: &Rc<Core>) -> (Vec<LagSnapshot>, u64) {
     let handles: Vec<_> = core.coordinators.handles();
     let mut offsets = Vec::new();
     let mut left_out = 0;

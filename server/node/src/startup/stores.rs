@@ -1,13 +1,13 @@
 //! Opens the document store of a log directory.
 
 use crate::shared::StartFailed;
-use millpond_runtime::Rt;
+use millpond_runtime::{Rt, Runtime};
 use millpond_store::{Store, StoreConfig};
 use std::path::Path;
 
 /// Opens the store. A damaged one is replaced by an empty one, which the shards fill from the log.
-pub(super) async fn open<R: Rt>(
-    rt: &R,
+pub(super) async fn open(
+    rt: &Runtime,
     log_dir: &Path,
     mut config: StoreConfig,
 ) -> Result<Store, StartFailed> {

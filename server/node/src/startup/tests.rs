@@ -2,11 +2,7 @@
 
 use super::*;
 use crate::Shared;
-use millpond_runtime::{
-    NodeId,
-    mailbox::mailbox,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{NodeId, Runtime, mailbox::mailbox, sim::Sim};
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 /// The node of a simulation that tests start.
@@ -48,7 +44,7 @@ pub(crate) fn config() -> NodeConfig {
 }
 
 /// Starts a core without opening its listeners.
-pub(crate) async fn core(rt: SimRt) -> Result<Rc<Core<SimRt>>, StartFailed> {
+pub(crate) async fn core(rt: Runtime) -> Result<Rc<Core>, StartFailed> {
     let (config, shared) = (Arc::new(config()), Arc::new(Shared::new()));
     let (calls, called) = mailbox(crate::mesh::DEPTH);
     let identity = identity::establish(&rt, &config, 1, &mut None).await?;

@@ -8,9 +8,8 @@ use millpond_metadata::catalog::Namespace;
 use millpond_node::documents::{Caller, CursorOptions, DocumentError, Documents, ReadOptions};
 use millpond_query::pipeline::Find;
 use millpond_runtime::{
-    Rt, SchedulingClass,
+    Rt, Runtime, SchedulingClass,
     rt::{timeout, to_next},
-    sim::SimRt,
 };
 use millpond_shard::{
     Action, CommitTime, Image, Modify, Outcome, ReadConcern, Statement, Write,
@@ -45,7 +44,7 @@ pub(super) struct Workload {
 
 /// One session.
 pub(super) struct Client {
-    pub(super) rt: SimRt,
+    pub(super) rt: Runtime,
     workload: Rc<Workload>,
     number: usize,
     /// The time of the latest change that the session has made or read.
@@ -54,7 +53,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(rt: SimRt, workload: Rc<Workload>, number: usize) -> Self {
+    pub(super) fn new(rt: Runtime, workload: Rc<Workload>, number: usize) -> Self {
         Self { rt, workload, number, time: CommitTime::default(), snapshot: None }
     }
 
@@ -72,7 +71,7 @@ impl Client {
         watches.get(self.below(watches.len() + 1)).map(|watch| watch.from.clone())
     }
 
-    pub(super) async fn run(rt: SimRt, workload: Rc<Workload>, number: usize) {
+    pub(super) async fn run(rt: Runtime, workload: Rc<Workload>, number: usize) {
         let mut this = Self::new(rt, workload, number);
         let marks = this.marks();
         marks.busy.set(marks.busy.get() + 1);
@@ -105,7 +104,7 @@ impl Client {
     /// Runs `request` on a random core, as a connection would.
     pub(super) async fn call<T: 'static>(
         &self,
-        request: impl AsyncFnOnce(Documents<'_, SimRt>) -> Result<T> + 'static,
+        request: impl AsyncFnOnce(Documents<'_>) -> Result<T> + 'static,
     ) -> Result<T> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let (mut cores, caller) = (self.workload.cores.all(), self.caller());

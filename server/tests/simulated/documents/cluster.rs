@@ -17,10 +17,7 @@ use millpond_log::{Log, ReadLimits};
 use millpond_node::{Core, NodeConfig, documents::Caller, meta::Change, shard::Contents};
 use millpond_query::index::Index;
 use millpond_raft::Driver;
-use millpond_runtime::{
-    CoreId, GroupId, NodeId, Offset, Rt, SchedulingClass,
-    sim::{FaultPlan, SimRt},
-};
+use millpond_runtime::{CoreId, GroupId, NodeId, Offset, Rt, SchedulingClass, sim::FaultPlan};
 use millpond_shard::{Wire, entry::Entry, indexes::IndexEntry, record, session::Run};
 use millpond_store::StoreConfig;
 use millpond_wire::messages::{AlterTopic, Setting};
@@ -35,10 +32,10 @@ use std::{
 /// The core of a node that has a replica of the collection.
 pub(super) struct Replica {
     pub(super) node: NodeId,
-    pub(super) core: Rc<Core<SimRt>>,
+    pub(super) core: Rc<Core>,
     pub(super) group: GroupId,
-    log: Log<SimRt>,
-    driver: Driver<SimRt>,
+    log: Log,
+    driver: Driver,
 }
 
 pub(super) struct Cluster {
@@ -141,12 +138,8 @@ impl Cluster {
         });
     }
 
-    fn on_any_core(
-        &self,
-        what: &str,
-        attempt: impl AsyncFn(Rc<Core<SimRt>>) -> bool + Copy + 'static,
-    ) {
-        let succeeds = |(node, core): (NodeId, Rc<Core<SimRt>>)| {
+    fn on_any_core(&self, what: &str, attempt: impl AsyncFn(Rc<Core>) -> bool + Copy + 'static) {
+        let succeeds = |(node, core): (NodeId, Rc<Core>)| {
             core.id() == CoreId(0)
                 && self.nodes.sim.block_on(node, |_| async move { attempt(core).await }).unwrap()
         };
@@ -154,7 +147,7 @@ impl Cluster {
     }
 
     fn replicas(&self) -> Vec<Replica> {
-        let replica = |(node, core): (NodeId, Rc<Core<SimRt>>)| {
+        let replica = |(node, core): (NodeId, Rc<Core>)| {
             let shard = core.catalog.borrow().topic(COLLECTION)?.partitions[0].clone();
             let log = core.log_dirs.log(shard.log_dir)?.clone();
             let driver = core.log_dirs.driver(shard.log_dir)?.clone();
@@ -386,7 +379,7 @@ fn index_entries(spec: &Document, documents: &[(Offset, Document)]) -> BTreeMap<
 }
 
 /// Adds the records that a replica knows to be committed to the history.
-async fn collect(log: Log<SimRt>, group: GroupId, workload: Rc<Workload>) {
+async fn collect(log: Log, group: GroupId, workload: Rc<Workload>) {
     let from = Offset(workload.history.borrow().log.len() as u64);
     let limits = ReadLimits { bytes_max: 1 << 20, end: Offset(u64::MAX) };
     let Ok(read) = log.read(group, from, limits).await else { return };

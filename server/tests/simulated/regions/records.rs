@@ -12,7 +12,7 @@ use crate::{
 };
 use bytes::BytesMut;
 use millpond_batch::{DecompressLimits, Producer, records};
-use millpond_runtime::sim::SimRt;
+use millpond_runtime::Runtime;
 use millpond_wire::messages::{
     Code, CommitOffsets, Failure, Fetch, FetchPartition, FetchReply, Kind, Position,
 };
@@ -55,7 +55,7 @@ pub(super) fn parts_at(core: &SimCore) -> Vec<Part> {
 
 /// Reads committed records from a node's own replicas. Returns nothing if the node does not respond.
 pub(super) async fn fetch(
-    rt: &SimRt,
+    rt: &Runtime,
     at: SocketAddr,
     positions: &[(Part, u64)],
 ) -> Vec<Result<Page, Failure>> {

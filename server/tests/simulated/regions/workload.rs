@@ -3,7 +3,7 @@
 use super::plan::{Plan, Subject};
 use crate::{history::History as Marks, nodes::RunningCores};
 use millpond_node::Core;
-use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout, sim::SimRt};
+use millpond_runtime::{Nanos, Rt, Runtime, SchedulingClass, rt::timeout};
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +15,7 @@ use std::{
 pub(super) const PATIENCE: Duration = Duration::from_millis(1_500);
 const RETRY_PAUSE: Duration = Duration::from_millis(150);
 
-pub(super) type SimCore = Rc<Core<SimRt>>;
+pub(super) type SimCore = Rc<Core>;
 
 /// What a client knows of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,7 +85,7 @@ impl Workload {
 /// A client in one region.
 #[derive(Clone)]
 pub(super) struct Client {
-    pub(super) rt: SimRt,
+    pub(super) rt: Runtime,
     pub(super) workload: Rc<Workload>,
     pub(super) region: u8,
 }

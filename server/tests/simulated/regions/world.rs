@@ -14,10 +14,7 @@ use crate::{
 use millpond_bson::{Document, doc};
 use millpond_metadata::catalog::regions::{Mode, RegionMap};
 use millpond_node::{NodeConfig, documents::Caller, meta::Change, regions::RegionCommand};
-use millpond_runtime::{
-    CoreId, Nanos, NodeId, Rt, SchedulingClass,
-    sim::{FaultPlan, SimRt},
-};
+use millpond_runtime::{CoreId, Nanos, NodeId, Rt, Runtime, SchedulingClass, sim::FaultPlan};
 use millpond_store::StoreConfig;
 use millpond_wire::messages::{AlterTopic, CreateTopic, Setting};
 use std::{collections::BTreeSet, fmt::Debug, net::SocketAddr, rc::Rc, time::Duration};
@@ -159,7 +156,7 @@ impl World {
         self.rt().mono()
     }
 
-    fn rt(&self) -> SimRt {
+    fn rt(&self) -> Runtime {
         self.nodes.sim.node(CLIENTS).rt(CoreId(0))
     }
 

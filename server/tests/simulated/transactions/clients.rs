@@ -12,7 +12,7 @@ use millpond_node::{
     documents::{Batch, Caller, CursorOptions, DocumentError, ReadOptions, RecoveryToken},
 };
 use millpond_query::{Code, pipeline::Find};
-use millpond_runtime::{NodeId, Rt, SchedulingClass, rt::timeout, sim::SimRt};
+use millpond_runtime::{NodeId, Rt, Runtime, SchedulingClass, rt::timeout};
 use millpond_shard::{
     Action, CommitTime, Modify, ReadConcern, Statement, TransactionId, Write, transaction::Event,
 };
@@ -61,7 +61,7 @@ pub(super) struct Workload {
 
 /// A command on a core.
 pub(super) struct Command {
-    pub(super) core: Rc<Core<SimRt>>,
+    pub(super) core: Rc<Core>,
     pub(super) caller: Caller,
     pub(super) workload: Rc<Workload>,
 }
@@ -145,7 +145,7 @@ impl Command {
 
 /// One session.
 pub(super) struct Client {
-    pub(super) rt: SimRt,
+    pub(super) rt: Runtime,
     pub(super) workload: Rc<Workload>,
     pub(super) number: usize,
 }

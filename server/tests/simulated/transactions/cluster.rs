@@ -26,7 +26,7 @@ use millpond_node::{
 use millpond_query::{index::Index, pipeline::Find};
 use millpond_runtime::{
     CoreId, NodeId, Offset, Rt, SchedulingClass,
-    sim::{FaultPlan, ScheduleRng, SimRt},
+    sim::{FaultPlan, ScheduleRng},
 };
 use millpond_shard::{ReadConcern, Statement, Write, record};
 use millpond_store::StoreConfig;
@@ -35,7 +35,7 @@ use std::{rc::Rc, time::Duration};
 
 const DELAY_MAX: Duration = Duration::from_millis(2_500);
 
-type SimCore = Rc<Core<SimRt>>;
+type SimCore = Rc<Core>;
 
 pub(super) struct Cluster {
     nodes: Nodes,

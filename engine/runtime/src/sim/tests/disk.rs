@@ -23,7 +23,7 @@ pub(super) fn path(at: &str) -> &Path {
 }
 
 /// A file of `blocks` blocks full of `byte`, synced with its name.
-pub(super) async fn make(rt: &SimRt, at: &str, blocks: usize, byte: u8) -> SimFile {
+pub(super) async fn make(rt: &Runtime, at: &str, blocks: usize, byte: u8) -> AnyFile {
     let file = rt.open(path(at), Open::Create).await.expect("enough space");
     file.write_at(0, filled(&file, blocks, byte)).await.expect("enough space");
     file.sync().await.expect("no faults");
@@ -33,12 +33,19 @@ pub(super) async fn make(rt: &SimRt, at: &str, blocks: usize, byte: u8) -> SimFi
 
 /// Returns the distinct contents of `F` after `program` and a power failure, over many seeds.
 pub(super) fn outcomes<F2: Future<Output = ()> + 'static>(
-    program: fn(SimRt) -> F2,
+    program: fn(Runtime) -> F2,
+) -> BTreeSet<Option<Vec<u8>>> {
+    outcomes_on(|rt, _| program(rt))
+}
+
+/// Like [`outcomes`], for a program that controls its node.
+pub(super) fn outcomes_on<F2: Future<Output = ()> + 'static>(
+    program: impl Fn(Runtime, SimNode) -> F2,
 ) -> BTreeSet<Option<Vec<u8>>> {
     let mut left = BTreeSet::new();
     for seed in 0..300 {
         let sim = Sim::new(seed);
-        sim.block_on(N1, program).expect("the program ends");
+        sim.block_on(N1, |rt| program(rt, sim.node(N1))).expect("the program ends");
         sim.crash(N1);
         let mut bytes = sim.node(N1).disk().read(path(F), 0, 1 << 20).ok();
         // Blocks are filled with one value, so one byte per block is enough.
@@ -125,7 +132,7 @@ fn synced_write_does_not_make_a_new_length_durable() {
     assert_eq!(synced, BTreeSet::from([Some(vec![2, 3])]));
 }
 
-async fn grow(rt: &SimRt) -> SimFile {
+async fn grow(rt: &Runtime) -> AnyFile {
     let file = make(rt, F, 1, 1).await;
     file.write_synced_at(0, filled(&file, 1, 2)).await.expect("enough space");
     file.write_synced_at(4096, filled(&file, 1, 3)).await.expect("enough space");
@@ -274,7 +281,7 @@ fn moved_file_is_in_one_directory_or_both() {
 }
 
 /// Replaces a file atomically: write a temporary file, sync, rename, sync the directory.
-async fn replace(rt: SimRt) -> crate::Result<()> {
+async fn replace(rt: Runtime) -> crate::Result<()> {
     let file = rt.open(path("/tmp"), Open::Create).await?;
     file.write_at(0, filled(&file, 4, 2)).await?;
     file.sync().await?;
@@ -388,7 +395,7 @@ impl Allowed {
     }
 }
 
-async fn random_program(rt: SimRt, steps: Vec<Step>, allowed: Rc<RefCell<Allowed>>) {
+async fn random_program(rt: Runtime, steps: Vec<Step>, allowed: Rc<RefCell<Allowed>>) {
     let file = Rc::new(make(&rt, F, 8, 0).await);
     for block in 0..8 {
         allowed.borrow_mut().complete(block, 0);
@@ -613,7 +620,7 @@ fn dropped_write_happens_or_not() {
             file.read_at(0, 4096).await.expect("no faults")
         });
         let bytes = run.expect("done");
-        assert!(bytes == [1; 4096] || bytes == [2; 4096]);
+        assert!(*bytes == [1; 4096] || *bytes == [2; 4096]);
         seen.insert(bytes[0]);
     }
     assert_eq!(seen.len(), 2);

@@ -1,7 +1,7 @@
 //! Tests of injected and planned disk faults.
 
 use super::{
-    disk::{F, is_eio, make, outcomes, path},
+    disk::{F, is_eio, make, outcomes_on, path},
     *,
 };
 
@@ -29,8 +29,7 @@ fn failed_sync_drops_what_was_dirty() {
 
 #[test]
 fn dropped_directory_changes_are_not_covered_by_a_later_sync() {
-    let left = outcomes(|rt| async move {
-        let node = SimNode { world: rt.world.clone(), id: N1 };
+    let left = outcomes_on(|rt, node| async move {
         let file = rt.open(path(F), Open::Create).await.expect("enough space");
         file.write_at(0, filled(&file, 1, 1)).await.expect("enough space");
         file.sync().await.expect("no faults");
@@ -244,8 +243,7 @@ fn full_disk_may_write_a_prefix() {
 
 #[test]
 fn synced_directory_change_supersedes_a_dropped_one() {
-    let left = outcomes(|rt| async move {
-        let node = SimNode { world: rt.world.clone(), id: N1 };
+    let left = outcomes_on(|rt, node| async move {
         drop(rt.open(path(F), Open::Create).await.expect("enough space"));
         node.disk().inject("/", DiskFault::DirChangesDropped);
         assert!(is_eio(rt.sync_dir(path("/")).await));

@@ -16,7 +16,7 @@ fn kind<T>(result: crate::Result<T>) -> io::ErrorKind {
 }
 
 /// A pair of connected ends, the dialled one first, handed out to the test.
-fn connect(sim: &Sim, from: NodeId, to: NodeId) -> (SimConn, SimConn) {
+fn connect(sim: &Sim, from: NodeId, to: NodeId) -> (Socket, Socket) {
     let (dialled, accepted) = (Rc::new(RefCell::new(None)), Rc::new(RefCell::new(None)));
     let (d, a, at) = (dialled.clone(), accepted.clone(), sim.node(to).addr(9000));
     sim.node(to).start(C0, |rt| async move {
@@ -34,7 +34,7 @@ fn connect(sim: &Sim, from: NodeId, to: NodeId) -> (SimConn, SimConn) {
 }
 
 /// Receives until the end or an error.
-async fn drain(reader: &mut SimConnRead) -> (Vec<u8>, crate::Result<()>) {
+async fn drain(reader: &mut SocketRead) -> (Vec<u8>, crate::Result<()>) {
     let mut all = Vec::new();
     loop {
         let mut some = BytesMut::with_capacity(1000);

@@ -47,7 +47,7 @@ pub enum ProjectionChange {
     ForceSwap,
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Adds a version to a projection, unless the newest has this definition and no `from`. The
     /// first version becomes the active one. Returns the number.
     ///

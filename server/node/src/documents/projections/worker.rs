@@ -71,7 +71,7 @@ struct Workers {
     turns: Semaphore,
 }
 
-impl<R: Rt> Core<R> {
+impl Core {
     /// Starts the task that gives each partition which this core leads a worker for each projection.
     pub(crate) fn start_projections(self: &Rc<Self>) {
         let (rt, core) = (self.rt.clone(), Rc::downgrade(self));
@@ -130,13 +130,13 @@ impl<R: Rt> Core<R> {
 }
 
 /// The processing of one feed.
-struct Worker<R: Rt> {
-    core: Rc<Core<R>>,
+struct Worker {
+    core: Rc<Core>,
     workers: Rc<Workers>,
     caller: Caller,
     version: Arc<Version>,
     feed: Feed,
-    partition: Rc<Partition<R>>,
+    partition: Rc<Partition>,
     /// The last transaction.
     id: TransactionId,
     /// The records of the next batch, at most.
@@ -145,7 +145,7 @@ struct Worker<R: Rt> {
     refusal: Option<(Offset, String)>,
 }
 
-impl<R: Rt> Worker<R> {
+impl Worker {
     async fn run(mut self) {
         let mut known = None;
         while self.partition.serves().is_ok()
@@ -164,7 +164,7 @@ impl<R: Rt> Worker<R> {
         self.workers.running.borrow_mut().remove(&(self.version.target.topic_id, self.feed));
     }
 
-    fn documents(&self) -> Documents<'_, R> {
+    fn documents(&self) -> Documents<'_> {
         self.core.documents(&self.caller)
     }
 
@@ -382,7 +382,7 @@ impl<R: Rt> Worker<R> {
     }
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Returns the number of matches.
     async fn update_progress(self, filter: Document, update: Document) -> Result<u64> {
         let (update, array_filters) = (update.into(), Vec::new());

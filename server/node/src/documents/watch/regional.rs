@@ -23,7 +23,7 @@ struct Summary {
     closed: CommitTime,
 }
 
-impl<R: Rt> Documents<'_, R> {
+impl Documents<'_> {
     /// Returns the tracker of a stream that is being opened; `None` unless the cluster is a region.
     /// If another region has issued the start in `options`, a local position replaces it.
     pub(super) async fn track_regions(

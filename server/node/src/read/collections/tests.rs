@@ -10,10 +10,7 @@ use crate::{
 use millpond_batch::{Builder, Compression, DecompressLimits, builder::single, records};
 use millpond_bson::{doc, key};
 use millpond_metadata::catalog::{Collection, CollectionChange, Namespace};
-use millpond_runtime::{
-    Offset,
-    sim::{Sim, SimRt},
-};
+use millpond_runtime::{Offset, sim::Sim};
 use millpond_shard::{
     CommitTime,
     record::{self, ChangeKind},
@@ -21,7 +18,7 @@ use millpond_shard::{
 use millpond_wire::messages::{EndTransaction, TopicPartitions};
 use std::rc::Rc;
 
-type Node = Rc<Core<SimRt>>;
+type Node = Rc<Core>;
 
 const TOPIC: &str = "shop.orders";
 

@@ -18,7 +18,7 @@ const SEGMENT_TURN: ReadLimits = ReadLimits { bytes_max: 1 << 20, ..MEMORY_TURN 
 /// Unapplied records above which a replica that reads segments is building, and should not lead.
 const LAG_RECORDS_MAX: u64 = 50_000;
 
-impl<R: Rt> Directory<R> {
+impl Directory {
     /// The task that applies the records in the log's tail.
     pub(super) async fn apply_from_memory(self: Rc<Self>) {
         loop {

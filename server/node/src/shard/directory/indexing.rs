@@ -49,7 +49,7 @@ fn time_in(tree: &IndexTree, change: &Change) -> CommitTime {
     built_before.map_or(change.time, |built| built.max(change.commit_time()))
 }
 
-impl<R: Rt> Directory<R> {
+impl Directory {
     /// Spawns the shard's own task, unless it is running.
     pub(super) fn start_indexing(self: &Rc<Self>, group: GroupId, replica: &Rc<Replica>) {
         if replica.indexes().set_has_task(true) {

@@ -14,7 +14,7 @@ const TICK: Duration = Duration::from_millis(500);
 /// store has flushed.
 const FLUSH_WHEN_SHORT_NS: Nanos = 5_000_000_000;
 
-impl<R: Rt> Directory<R> {
+impl Directory {
     /// The task that reacts to the store's flushes and to damage, until the store is closed.
     pub(super) async fn watch_store(self: Rc<Self>) {
         loop {

@@ -12,7 +12,7 @@
 
 mod stream;
 
-pub(super) use stream::latency;
+pub(crate) use stream::latency;
 
 use super::{
     rng::SimRng,
@@ -35,7 +35,7 @@ const BACKLOG_MAX: usize = 128;
 
 /// All streams, listeners and links.
 #[derive(Debug, Default)]
-pub(super) struct Net {
+pub(crate) struct Net {
     conns: BTreeMap<u64, [End; 2]>,
     listeners: BTreeMap<u64, ListenState>,
     links: BTreeMap<(NodeId, NodeId), Link>,
@@ -43,7 +43,7 @@ pub(super) struct Net {
 }
 
 /// Which end of a connection: 0 dialled, 1 accepted.
-pub(super) type Side = usize;
+pub(crate) type Side = usize;
 
 #[derive(Debug)]
 struct End {
@@ -97,7 +97,7 @@ struct Link {
 }
 
 /// Outcome of a connection attempt when its SYN is due to arrive.
-pub(super) enum Syn {
+pub(crate) enum Syn {
     /// No response.
     Lost,
     Refused,
@@ -105,14 +105,14 @@ pub(super) enum Syn {
 }
 
 /// Result of `recv` or `send`.
-pub(super) enum Io {
+pub(crate) enum Io {
     Done(usize),
     Wait,
     Broken(io::ErrorKind),
 }
 
 /// The address of a node.
-pub(super) fn ip_of(node: NodeId) -> Ipv4Addr {
+pub(crate) fn ip_of(node: NodeId) -> Ipv4Addr {
     assert!(node.0 < 1 << 24, "node {node} has no address in 10.0.0.0/8");
     Ipv4Addr::from(0x0a00_0000 | node.0 as u32)
 }
@@ -160,7 +160,7 @@ impl End {
 
 impl Net {
     /// Resolves an address to a node, as seen from `from`.
-    pub(super) fn node_at(from: NodeId, ip: IpAddr) -> Option<NodeId> {
+    pub(crate) fn node_at(from: NodeId, ip: IpAddr) -> Option<NodeId> {
         match ip {
             IpAddr::V4(ip) if ip.is_loopback() => Some(from),
             IpAddr::V4(ip) if ip.octets()[0] == 10 => {
@@ -178,7 +178,7 @@ impl Net {
 
     // Listening.
 
-    pub(super) fn listen(
+    pub(crate) fn listen(
         &mut self,
         id: u64,
         (node, core, incarnation): (NodeId, CoreId, u64),
@@ -204,7 +204,7 @@ impl Net {
         Ok(at)
     }
 
-    pub(super) fn unlisten(&mut self, world: &World, id: u64) {
+    pub(crate) fn unlisten(&mut self, world: &World, id: u64) {
         if let Some(listener) = self.listeners.remove(&id) {
             for conn in listener.backlog {
                 self.close(world, conn, 1);
@@ -213,7 +213,7 @@ impl Net {
     }
 
     /// The next connection of a listener, with both addresses: its own and the peer's.
-    pub(super) fn accept(
+    pub(crate) fn accept(
         &mut self,
         id: u64,
         waker: &Waker,
@@ -231,7 +231,7 @@ impl Net {
     }
 
     /// A request to connect arrives.
-    pub(super) fn syn(
+    pub(crate) fn syn(
         &mut self,
         world: &World,
         (node, incarnation): (NodeId, u64),
@@ -285,40 +285,40 @@ impl Net {
         Syn::Connected(id)
     }
 
-    pub(super) fn local(&self, conn: u64, side: Side) -> Option<SocketAddr> {
+    pub(crate) fn local(&self, conn: u64, side: Side) -> Option<SocketAddr> {
         self.conns.get(&conn).map(|ends| ends[side].addr)
     }
 
     // Links.
 
-    pub(super) fn is_blocked(&self, world: &World, from: NodeId, to: NodeId) -> bool {
+    pub(crate) fn is_blocked(&self, world: &World, from: NodeId, to: NodeId) -> bool {
         self.links
             .get(&(from, to))
             .is_some_and(|link| link.cut || link.clogged_until > world.now.get())
     }
 
-    pub(super) fn cut(&mut self, from: NodeId, to: NodeId) {
+    pub(crate) fn cut(&mut self, from: NodeId, to: NodeId) {
         self.links.entry((from, to)).or_default().cut = true;
     }
 
-    pub(super) fn slow_down(&mut self, from: NodeId, to: NodeId, times: u64) {
+    pub(crate) fn slow_down(&mut self, from: NodeId, to: NodeId, times: u64) {
         self.links.entry((from, to)).or_default().slowness = times;
     }
 
     /// Nothing arrives over the link for `ns` nanoseconds.
-    pub(super) fn clog(&mut self, world: &World, from: NodeId, to: NodeId, ns: Nanos) {
+    pub(crate) fn clog(&mut self, world: &World, from: NodeId, to: NodeId, ns: Nanos) {
         let link = self.links.entry((from, to)).or_default();
         link.clogged_until = link.clogged_until.max(world.now.get().saturating_add(ns));
         world.call_after(ns, move |world| world.net.borrow_mut().resume(world, from, to));
     }
 
     /// Restores a cut, clogged or slow link and resumes delivery.
-    pub(super) fn heal(&mut self, world: &World, from: NodeId, to: NodeId) {
+    pub(crate) fn heal(&mut self, world: &World, from: NodeId, to: NodeId) {
         self.links.remove(&(from, to));
         self.resume(world, from, to);
     }
 
-    pub(super) fn heal_all(&mut self, world: &World) {
+    pub(crate) fn heal_all(&mut self, world: &World) {
         for (from, to) in self.links.keys().copied().collect::<Vec<_>>() {
             self.heal(world, from, to);
         }
@@ -338,7 +338,7 @@ impl Net {
 
     /// Handles a power failure: a suffix of the node's in-flight data may be lost, and no FIN or
     /// RST is sent.
-    pub(super) fn node_lost_power(&mut self, node: NodeId, rng: &mut SimRng) {
+    pub(crate) fn node_lost_power(&mut self, node: NodeId, rng: &mut SimRng) {
         self.listeners.retain(|_, listener| listener.node != node);
         for end in self.conns.values_mut().flatten().filter(|end| end.node == node) {
             let kept = rng.index(end.wire.len() + 1);
@@ -349,7 +349,7 @@ impl Net {
     }
 
     /// Handles a process exit: the OS closes its sockets.
-    pub(super) fn node_exited(&mut self, world: &World, node: NodeId) {
+    pub(crate) fn node_exited(&mut self, world: &World, node: NodeId) {
         let listeners: Vec<u64> = self
             .listeners
             .iter()
@@ -372,7 +372,7 @@ impl Net {
     }
 
     /// Resumes delivery to a restarted node, which no longer knows its old connections.
-    pub(super) fn node_is_back(&mut self, world: &World, node: NodeId) {
+    pub(crate) fn node_is_back(&mut self, world: &World, node: NodeId) {
         for (conn, ends) in &mut self.conns {
             for side in [0, 1] {
                 if ends[1 - side].node == node {

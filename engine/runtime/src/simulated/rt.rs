@@ -27,30 +27,10 @@ const WALL_START_MS: i64 = 1_700_000_000_000;
 /// effect and never complete.
 #[derive(Clone)]
 pub struct SimRt {
-    pub(super) world: Rc<World>,
-    pub(super) node: NodeId,
-    pub(super) core: CoreId,
-    pub(super) incarnation: u64,
-}
-
-impl SimRt {
-    /// The node that this core belongs to.
-    #[must_use]
-    pub fn node(&self) -> NodeId {
-        self.node
-    }
-
-    /// True with probability `p`, for tests that vary what a node is asked to do.
-    #[must_use]
-    pub fn chance(&self, p: f64) -> bool {
-        self.world.rng.borrow_mut().chance(p)
-    }
-}
-
-impl std::fmt::Debug for SimRt {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "SimRt(n{}/c{}, incarnation {})", self.node, self.core, self.incarnation)
-    }
+    pub(crate) world: Rc<World>,
+    pub(crate) node: NodeId,
+    pub(crate) core: CoreId,
+    pub(crate) incarnation: u64,
 }
 
 impl Rt for SimRt {
@@ -206,7 +186,7 @@ impl Rt for SimRt {
 impl SimRt {
     /// Returns a future that resolves to `make()` after `delay`, if this incarnation is still
     /// running.
-    pub(super) fn later<T: 'static>(
+    pub(crate) fn later<T: 'static>(
         &self,
         delay: Nanos,
         make: impl FnOnce() -> T + 'static,

@@ -3,7 +3,7 @@
 use super::{End, Io, Item, Net, RETRANSMIT_NS, Side};
 use crate::{
     Nanos, NodeId,
-    sim::{
+    simulated::{
         rng::SimRng,
         world::{State, World},
     },
@@ -19,13 +19,13 @@ use std::{
 const PIECES_MAX: usize = 32;
 
 /// Returns a random one-way latency between two nodes, in nanoseconds.
-pub(in crate::sim) fn latency(from: NodeId, to: NodeId, rng: &mut SimRng) -> Nanos {
+pub(crate) fn latency(from: NodeId, to: NodeId, rng: &mut SimRng) -> Nanos {
     if from == to { rng.skewed(5_000..=100_000) } else { rng.skewed(30_000..=3_000_000) }
 }
 
 impl Net {
     /// Moves as much of `bytes` to the wire as the window allows.
-    pub(in crate::sim) fn send(
+    pub(crate) fn send(
         &mut self,
         world: &World,
         conn: u64,
@@ -78,7 +78,7 @@ impl Net {
     }
 
     /// Appends at most the spare capacity of `into`; `Done(0)` is the end.
-    pub(in crate::sim) fn recv(
+    pub(crate) fn recv(
         &mut self,
         world: &World,
         conn: u64,
@@ -118,7 +118,7 @@ impl Net {
     }
 
     /// Ends our direction; our own receiving ends too, after what has arrived.
-    pub(in crate::sim) fn shutdown(&mut self, world: &World, conn: u64, side: Side) {
+    pub(crate) fn shutdown(&mut self, world: &World, conn: u64, side: Side) {
         let Some(ends) = self.conns.get_mut(&conn) else { return };
         let (node, peer) = (ends[side].node, ends[1 - side].node);
         let end = &mut ends[side];
@@ -134,7 +134,7 @@ impl Net {
     }
 
     /// Closes one end. As in TCP, sends RST instead of FIN if there are unread bytes.
-    pub(in crate::sim) fn close(&mut self, world: &World, conn: u64, side: Side) {
+    pub(crate) fn close(&mut self, world: &World, conn: u64, side: Side) {
         let Some(ends) = self.conns.get_mut(&conn) else { return };
         let (node, peer) = (ends[side].node, ends[1 - side].node);
         let end = &mut ends[side];
@@ -153,7 +153,7 @@ impl Net {
     }
 
     /// Breaks a connection at both ends; what had arrived may be lost too.
-    pub(in crate::sim) fn reset(&mut self, world: &World, conn: u64) {
+    pub(crate) fn reset(&mut self, world: &World, conn: u64) {
         let Some(ends) = self.conns.get_mut(&conn) else { return };
         for end in ends {
             end.reset(&mut world.rng.borrow_mut());
@@ -162,7 +162,7 @@ impl Net {
     }
 
     /// The connections between two nodes, in either direction.
-    pub(in crate::sim) fn between(&self, a: NodeId, b: NodeId) -> Vec<u64> {
+    pub(crate) fn between(&self, a: NodeId, b: NodeId) -> Vec<u64> {
         let fits = |ends: &[End; 2]| {
             BTreeSet::from([ends[0].node, ends[1].node]) == BTreeSet::from([a, b])
         };

@@ -105,7 +105,7 @@ pub enum DiskFault {
 
 /// The kinds of operation that a [`DiskFault`] can apply to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum DiskOp {
+pub(crate) enum DiskOp {
     Read,
     Write,
     Sync,
@@ -113,7 +113,7 @@ pub(super) enum DiskOp {
 }
 
 impl DiskFault {
-    pub(super) fn fits(self, op: DiskOp) -> bool {
+    pub(crate) fn fits(self, op: DiskOp) -> bool {
         match self {
             Self::ReadError => op == DiskOp::Read,
             Self::WriteError | Self::NoSpace | Self::Misdirected { .. } => op == DiskOp::Write,

@@ -10,7 +10,7 @@
 //! restart begins the next. Calls through a handle of an ended incarnation (from a destructor or a
 //! late event) are ignored.
 
-use super::{Stopped, disk::Disk, net::Net, rng::SimRng};
+use super::{disk::Disk, net::Net, rng::SimRng, stopped::Stopped};
 use crate::{CoreId, Nanos, NodeId};
 use std::{
     cell::{Cell, RefCell},
@@ -30,15 +30,15 @@ use std::{
 const POLLS_IN_ONE_RUN_MAX: u64 = 50_000_000;
 
 /// Payload of the panic by which `halt` leaves the poll.
-pub(super) struct Halting;
+pub(crate) struct Halting;
 
 /// All state of a simulation. Uses interior mutability because tasks share it.
-pub(super) struct World {
-    pub(super) seed: u64,
-    pub(super) now: Cell<Nanos>,
-    pub(super) rng: RefCell<SimRng>,
-    pub(super) nodes: RefCell<BTreeMap<NodeId, Node>>,
-    pub(super) net: RefCell<Net>,
+pub(crate) struct World {
+    pub(crate) seed: u64,
+    pub(crate) now: Cell<Nanos>,
+    pub(crate) rng: RefCell<SimRng>,
+    pub(crate) nodes: RefCell<BTreeMap<NodeId, Node>>,
+    pub(crate) net: RefCell<Net>,
     trace: Cell<u64>,
     ready: Arc<Mutex<Vec<u64>>>,
     tasks: RefCell<BTreeMap<u64, Task>>,
@@ -48,32 +48,32 @@ pub(super) struct World {
 }
 
 /// Ordering key of a timer: deadline, random tie-breaker, timer id.
-pub(super) type TimerKey = (Nanos, u32, u64);
+pub(crate) type TimerKey = (Nanos, u32, u64);
 
-pub(super) enum Event {
+pub(crate) enum Event {
     Wake(Waker),
     Call(Box<dyn FnOnce(&World)>),
 }
 
 /// One machine.
-pub(super) struct Node {
+pub(crate) struct Node {
     /// Number of starts. Tasks, handles and connections of earlier incarnations are invalid.
-    pub(super) incarnation: u64,
-    pub(super) state: State,
+    pub(crate) incarnation: u64,
+    pub(crate) state: State,
     /// The halt message, until the next restart. Set during the poll, before the executor ends the
     /// incarnation.
-    pub(super) halted: Option<String>,
+    pub(crate) halted: Option<String>,
     /// Number of polls in this incarnation.
-    pub(super) polls: u64,
-    pub(super) crash_at_poll: Option<u64>,
-    pub(super) kill_at_poll: Option<u64>,
-    pub(super) disk: Disk,
-    pub(super) clock: Clock,
+    pub(crate) polls: u64,
+    pub(crate) crash_at_poll: Option<u64>,
+    pub(crate) kill_at_poll: Option<u64>,
+    pub(crate) disk: Disk,
+    pub(crate) clock: Clock,
     paused: BTreeMap<CoreId, Nanos>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(crate) enum State {
     Up,
     /// Powered off: the machine does not respond.
     Off,
@@ -83,19 +83,19 @@ pub(super) enum State {
 
 impl Node {
     /// Whether the node is up and not halting.
-    pub(super) fn runs(&self) -> bool {
+    pub(crate) fn runs(&self) -> bool {
         self.state == State::Up && self.halted.is_none()
     }
 }
 
 /// A node's clocks, with their drift and offset.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Clock {
-    pub(super) booted_at: Nanos,
-    pub(super) mono_start: Nanos,
+pub(crate) struct Clock {
+    pub(crate) booted_at: Nanos,
+    pub(crate) mono_start: Nanos,
     /// Nanoseconds too many (or too few) per second.
-    pub(super) drift_ppb: i64,
-    pub(super) wall_offset_ms: i64,
+    pub(crate) drift_ppb: i64,
+    pub(crate) wall_offset_ms: i64,
 }
 
 struct Task {
@@ -127,7 +127,7 @@ impl Wake for TaskWaker {
 }
 
 /// Result of one executor step.
-pub(super) enum Step {
+pub(crate) enum Step {
     /// A task was polled.
     Ran,
     /// No task is runnable. Holds the next timer's deadline, if any.
@@ -135,7 +135,7 @@ pub(super) enum Step {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, rng: SimRng, net: Net) -> Self {
+    pub(crate) fn new(seed: u64, rng: SimRng, net: Net) -> Self {
         Self {
             seed,
             now: Cell::new(0),
@@ -152,12 +152,12 @@ impl World {
     }
 
     /// Returns a new unique id.
-    pub(super) fn id(&self) -> u64 {
+    pub(crate) fn id(&self) -> u64 {
         self.next_id.replace(self.next_id.get() + 1)
     }
 
     /// Takes an event into the rolling hash.
-    pub(super) fn trace(&self, kind: u8, facts: [u64; 3]) {
+    pub(crate) fn trace(&self, kind: u8, facts: [u64; 3]) {
         let mut hash = self.trace.get() ^ self.now.get();
         for word in [u64::from(kind), facts[0], facts[1], facts[2]] {
             hash = (hash.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -165,25 +165,25 @@ impl World {
         self.trace.set(hash);
     }
 
-    pub(super) fn trace_hash(&self) -> u64 {
+    pub(crate) fn trace_hash(&self) -> u64 {
         self.trace.get()
     }
 
     // Time.
 
     /// Schedules `event` after `delay`.
-    pub(super) fn after(&self, delay: Nanos, event: Event) -> TimerKey {
+    pub(crate) fn after(&self, delay: Nanos, event: Event) -> TimerKey {
         let tie = self.rng.borrow_mut().bits() as u32;
         let key = (self.now.get().saturating_add(delay), tie, self.id());
         self.timers.borrow_mut().insert(key, event);
         key
     }
 
-    pub(super) fn call_after(&self, delay: Nanos, call: impl FnOnce(&World) + 'static) {
+    pub(crate) fn call_after(&self, delay: Nanos, call: impl FnOnce(&World) + 'static) {
         self.after(delay, Event::Call(Box::new(call)));
     }
 
-    pub(super) fn cancel(&self, key: TimerKey) {
+    pub(crate) fn cancel(&self, key: TimerKey) {
         let event = self.timers.borrow_mut().remove(&key);
         drop(event);
     }
@@ -211,7 +211,7 @@ impl World {
     // Tasks.
 
     /// Whether the given incarnation of the node is still running.
-    pub(super) fn alive(&self, node: NodeId, incarnation: u64) -> bool {
+    pub(crate) fn alive(&self, node: NodeId, incarnation: u64) -> bool {
         self.nodes
             .borrow()
             .get(&node)
@@ -219,7 +219,7 @@ impl World {
     }
 
     /// Spawns a task, or drops it if its incarnation has ended.
-    pub(super) fn spawn(
+    pub(crate) fn spawn(
         &self,
         (node, core, incarnation): (NodeId, CoreId, u64),
         name: &'static str,
@@ -239,13 +239,13 @@ impl World {
     }
 
     /// Every task, as node/core/name.
-    pub(super) fn task_names(&self) -> Vec<String> {
+    pub(crate) fn task_names(&self) -> Vec<String> {
         let name = |task: &Task| format!("n{}/c{}/{}", task.node, task.core, task.name);
         self.tasks.borrow().values().map(name).collect()
     }
 
     /// Runs until `stop`, called before each step, returns true or the time reaches `end`.
-    pub(super) fn run(
+    pub(crate) fn run(
         &self,
         end: Nanos,
         mut stop: impl FnMut() -> bool,
@@ -382,7 +382,7 @@ impl World {
         paused.get(&core).copied().filter(|until| *until > self.now.get())
     }
 
-    pub(super) fn pause_core(&self, node: NodeId, core: CoreId, until: Nanos) {
+    pub(crate) fn pause_core(&self, node: NodeId, core: CoreId, until: Nanos) {
         if let Some(node) = self.nodes.borrow_mut().get_mut(&node) {
             node.paused.insert(core, until);
             self.rng.borrow_mut().count("core_pause");
@@ -409,7 +409,7 @@ impl World {
 
     // Nodes.
 
-    pub(super) fn boot(&self, id: NodeId) {
+    pub(crate) fn boot(&self, id: NodeId) {
         let mut nodes = self.nodes.borrow_mut();
         let mut rng = self.rng.borrow_mut();
         let node = nodes.entry(id).or_insert_with(|| Node {
@@ -445,7 +445,7 @@ impl World {
     }
 
     /// Cuts the node's power.
-    pub(super) fn power_off(&self, id: NodeId) {
+    pub(crate) fn power_off(&self, id: NodeId) {
         self.end_incarnation(id, State::Off);
         self.net.borrow_mut().node_lost_power(id, &mut self.rng.borrow_mut());
         if let Some(node) = self.nodes.borrow_mut().get_mut(&id) {
@@ -455,7 +455,7 @@ impl World {
     }
 
     /// Ends the node's process; the OS closes its sockets.
-    pub(super) fn exit(&self, id: NodeId, counted_as: &'static str) {
+    pub(crate) fn exit(&self, id: NodeId, counted_as: &'static str) {
         self.rng.borrow_mut().count(counted_as);
         self.end_incarnation(id, State::Exited);
         self.net.borrow_mut().node_exited(self, id);
@@ -487,7 +487,7 @@ impl World {
 
     /// Marks a node as halted, which invalidates its handles. The executor ends the incarnation
     /// after the poll.
-    pub(super) fn halt(&self, id: NodeId, why: &str) {
+    pub(crate) fn halt(&self, id: NodeId, why: &str) {
         if let Some(node) = self.nodes.borrow_mut().get_mut(&id)
             && node.runs()
         {
@@ -503,7 +503,7 @@ impl World {
     }
 
     /// Drops all tasks and timers, outside any borrow.
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         for node in self.nodes.borrow_mut().values_mut() {
             node.state = State::Off;
         }
@@ -516,30 +516,30 @@ impl World {
 
 /// Why a run ended without a failure.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum RunEnd {
+pub(crate) enum RunEnd {
     Stopped,
     Time,
     Idle,
 }
 
 /// The text of a panic.
-pub(super) fn panic_message(payload: &(dyn std::any::Any + Send)) -> String {
+pub(crate) fn panic_message(payload: &(dyn std::any::Any + Send)) -> String {
     let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| payload.downcast_ref::<String>().cloned())
         .unwrap_or_else(|| "(not a text)".to_owned())
 }
 
 /// A one-shot result slot shared by an event and a future.
-pub(super) struct Slot<T> {
+pub(crate) struct Slot<T> {
     result: Option<T>,
     waker: Option<Waker>,
 }
 
 /// A future that resolves when an event fills its slot.
-pub(super) struct Later<T>(pub(super) std::rc::Rc<RefCell<Slot<T>>>);
+pub(crate) struct Later<T>(pub(crate) std::rc::Rc<RefCell<Slot<T>>>);
 
 impl<T> Later<T> {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(std::rc::Rc::new(RefCell::new(Slot { result: None, waker: None })))
     }
 }
@@ -547,7 +547,7 @@ impl<T> Later<T> {
 impl<T> Slot<T> {
     /// Stores the result and wakes the waiter. Without a waiter the result is dropped with the
     /// slot, outside the borrow.
-    pub(super) fn fill(slot: &RefCell<Self>, result: T) {
+    pub(crate) fn fill(slot: &RefCell<Self>, result: T) {
         let (old, waker) = {
             let mut slot = slot.borrow_mut();
             (slot.result.replace(result), slot.waker.take())

@@ -21,7 +21,7 @@
 //! remounts it, as after a power failure.
 
 mod crash;
-pub(super) mod image;
+pub(crate) mod image;
 mod names;
 
 use super::{
@@ -39,10 +39,10 @@ use std::{
 };
 
 /// The number of an inode. Never reused.
-pub(super) type Ino = u64;
+pub(crate) type Ino = u64;
 
 /// Sector size in bytes: the unit that a crash keeps, drops or tears.
-pub(super) const SECTOR: u64 = 512;
+pub(crate) const SECTOR: u64 = 512;
 
 /// Total size that `space` reports without a quota.
 const UNLIMITED: u64 = 1 << 40;
@@ -52,7 +52,7 @@ const ROOT: Ino = 1;
 
 /// One node's disk. Cloning is cheap: pages are shared until written.
 #[derive(Clone, Debug)]
-pub(super) struct Disk {
+pub(crate) struct Disk {
     inodes: BTreeMap<Ino, Inode>,
     next_ino: Ino,
     /// Changes of entries that no `sync_dir` has covered, in order.
@@ -70,9 +70,9 @@ pub(super) struct Disk {
     /// Whether the file system has aborted its journal and is read-only until remounted.
     read_only: bool,
     /// Multiplies every latency.
-    pub(super) slowness: u64,
+    pub(crate) slowness: u64,
     /// Total bytes returned by reads.
-    pub(super) read_bytes: u64,
+    pub(crate) read_bytes: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -169,7 +169,7 @@ impl FileNode {
 }
 
 impl Disk {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             inodes: BTreeMap::from([(ROOT, Inode::Dir(Dir::default()))]),
             next_ino: ROOT + 1,
@@ -186,7 +186,7 @@ impl Disk {
     }
 
     /// Returns the sequence number that separates completed changes from later ones.
-    pub(super) fn mark(&self) -> u64 {
+    pub(crate) fn mark(&self) -> u64 {
         self.next_seq
     }
 
@@ -211,12 +211,12 @@ impl Disk {
         }
     }
 
-    pub(super) fn len(&self, ino: Ino) -> io::Result<u64> {
+    pub(crate) fn len(&self, ino: Ino) -> io::Result<u64> {
         self.file(ino).map(|file| file.visible.len())
     }
 
     /// Completes a read and returns its data.
-    pub(super) fn read(
+    pub(crate) fn read(
         &mut self,
         path: &Path,
         ino: Ino,
@@ -250,19 +250,19 @@ impl Disk {
     }
 
     /// Starts a write. From now on a crash may persist parts of it.
-    pub(super) fn begin_write(&mut self, ino: Ino, position: u64, data: Bytes) -> u64 {
+    pub(crate) fn begin_write(&mut self, ino: Ino, position: u64, data: Bytes) -> u64 {
         let id = self.seq();
         self.unfinished.insert(id, Unfinished { ino, position, data });
         id
     }
 
     /// Discards an in-flight write whose future was dropped.
-    pub(super) fn cancel_write(&mut self, id: u64) {
+    pub(crate) fn cancel_write(&mut self, id: u64) {
         self.unfinished.remove(&id);
     }
 
     /// Completes a write, possibly with a fault.
-    pub(super) fn finish_write(
+    pub(crate) fn finish_write(
         &mut self,
         path: &Path,
         id: u64,
@@ -332,7 +332,7 @@ impl Disk {
     }
 
     /// Truncates or extends the visible image.
-    pub(super) fn truncate(&mut self, ino: Ino, len: u64) -> io::Result<()> {
+    pub(crate) fn truncate(&mut self, ino: Ino, len: u64) -> io::Result<()> {
         self.refuse_if_read_only()?;
         let seq = self.seq();
         let file = self.file_mut(ino)?;
@@ -342,7 +342,7 @@ impl Disk {
     }
 
     /// Ends a sync that began at `mark`.
-    pub(super) fn sync(
+    pub(crate) fn sync(
         &mut self,
         path: &Path,
         ino: Ino,
@@ -364,7 +364,7 @@ impl Disk {
 
     /// Completes a synced write that began before `mark`. As on ext4 before Linux 6.7, a new file
     /// length is not yet durable.
-    pub(super) fn sync_write(
+    pub(crate) fn sync_write(
         &mut self,
         path: &Path,
         ino: Ino,
@@ -387,7 +387,7 @@ impl Disk {
     }
 
     /// Returns the extra latency of an operation due to an injected or planned stall.
-    pub(super) fn stall(&mut self, path: &Path, op: DiskOp, rng: &mut SimRng) -> Duration {
+    pub(crate) fn stall(&mut self, path: &Path, op: DiskOp, rng: &mut SimRng) -> Duration {
         if let Some(DiskFault::Stall(by)) =
             self.take_injected(path, op, |fault| matches!(fault, DiskFault::Stall(_)))
         {
@@ -401,11 +401,11 @@ impl Disk {
     }
 
     /// Injects `fault` into the next matching operation on a path that contains `piece`.
-    pub(super) fn inject(&mut self, piece: &str, fault: DiskFault) {
+    pub(crate) fn inject(&mut self, piece: &str, fault: DiskFault) {
         self.injected.push((piece.to_owned(), fault));
     }
 
-    pub(super) fn clear_faults(&mut self) {
+    pub(crate) fn clear_faults(&mut self) {
         self.injected.clear();
         self.slowness = 1;
     }
@@ -427,17 +427,17 @@ impl Disk {
         Some(self.injected.remove(found).1)
     }
 
-    pub(super) fn set_quota(&mut self, bytes: Option<u64>) {
+    pub(crate) fn set_quota(&mut self, bytes: Option<u64>) {
         self.quota = bytes;
     }
 
-    pub(super) fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.quota.unwrap_or(UNLIMITED)
     }
 
     /// Bytes that can still be written to new places. Removed files count until their last handle
     /// closes.
-    pub(super) fn free(&self) -> u64 {
+    pub(crate) fn free(&self) -> u64 {
         let Some(quota) = self.quota else { return UNLIMITED / 2 };
         let linked = self.linked();
         let used = self.inodes.iter().filter_map(|(ino, inode)| match inode {
@@ -458,12 +458,12 @@ impl Disk {
         dirs.flat_map(|dir| dir.visible.values().copied()).collect()
     }
 
-    pub(super) fn opened(&mut self, ino: Ino) -> io::Result<()> {
+    pub(crate) fn opened(&mut self, ino: Ino) -> io::Result<()> {
         self.file_mut(ino)?.handles += 1;
         Ok(())
     }
 
-    pub(super) fn closed(&mut self, ino: Ino) {
+    pub(crate) fn closed(&mut self, ino: Ino) {
         if let Ok(file) = self.file_mut(ino) {
             assert!(file.handles > 0, "inode {ino} was closed more often than opened");
             file.handles -= 1;
@@ -471,19 +471,19 @@ impl Disk {
     }
 
     /// Returns the durable contents of a file, looked up by its visible name.
-    pub(super) fn stable_image(&self, path: &Path) -> io::Result<&Image> {
+    pub(crate) fn stable_image(&self, path: &Path) -> io::Result<&Image> {
         let ino = self.resolve(path)?;
         self.file(ino).map(|file| &file.stable)
     }
 
     /// Returns the contents of a file as the node sees them.
-    pub(super) fn visible_image(&self, path: &Path) -> io::Result<&Image> {
+    pub(crate) fn visible_image(&self, path: &Path) -> io::Result<&Image> {
         let ino = self.resolve(path)?;
         self.file(ino).map(|file| &file.visible)
     }
 
     /// Silently corrupts one byte in the stable and visible images.
-    pub(super) fn flip(&mut self, path: &Path, position: u64, mask: u8) -> io::Result<()> {
+    pub(crate) fn flip(&mut self, path: &Path, position: u64, mask: u8) -> io::Result<()> {
         let ino = self.resolve(path)?;
         self.flip_inode(ino, position, mask)
     }
@@ -498,14 +498,14 @@ impl Disk {
     }
 
     /// Makes the sector at `position` return EIO until it is rewritten.
-    pub(super) fn mark_bad_sector(&mut self, path: &Path, position: u64) -> io::Result<()> {
+    pub(crate) fn mark_bad_sector(&mut self, path: &Path, position: u64) -> io::Result<()> {
         let ino = self.resolve(path)?;
         self.bad.insert((ino, position / SECTOR));
         Ok(())
     }
 
     /// Whether everything visible would survive a power cut.
-    pub(super) fn is_clean(&self) -> bool {
+    pub(crate) fn is_clean(&self) -> bool {
         let clean = |inode: &Inode| {
             matches!(inode, Inode::Dir(_))
                 || matches!(
@@ -517,7 +517,7 @@ impl Disk {
     }
 
     /// Every visible file with its length, sorted by path.
-    pub(super) fn files(&self) -> Vec<(PathBuf, u64)> {
+    pub(crate) fn files(&self) -> Vec<(PathBuf, u64)> {
         let mut found = Vec::new();
         self.walk(ROOT, Path::new("/"), &mut |path, ino| {
             if let Ok(file) = self.file(ino) {
@@ -529,7 +529,7 @@ impl Disk {
     }
 }
 
-pub(super) fn eio() -> io::Error {
+pub(crate) fn eio() -> io::Error {
     io::Error::from_raw_os_error(libc::EIO)
 }
 

@@ -61,7 +61,7 @@ fn net_error(doing: String) -> impl FnOnce(io::ErrorKind) -> IoError {
     move |kind| IoError::Net { doing, source: kind.into() }
 }
 
-pub(super) async fn dial(rt: &SimRt, to: SocketAddr) -> Result<SimConn> {
+pub(crate) async fn dial(rt: &SimRt, to: SocketAddr) -> Result<SimConn> {
     let failed = net_error(format!("connect to {to}"));
     let target = Net::node_at(rt.node, to.ip()).unwrap_or(rt.node);
     for attempt in 0..SYN_TRIES {
@@ -95,7 +95,7 @@ pub(super) async fn dial(rt: &SimRt, to: SocketAddr) -> Result<SimConn> {
     Err(failed(io::ErrorKind::TimedOut))
 }
 
-pub(super) async fn listen(rt: &SimRt, at: SocketAddr) -> Result<SimListener> {
+pub(crate) async fn listen(rt: &SimRt, at: SocketAddr) -> Result<SimListener> {
     let id = rt.world.id();
     let Some(bound) =
         rt.net().map(|mut net| net.listen(id, (rt.node, rt.core, rt.incarnation), at))

@@ -3,7 +3,7 @@
 use super::{Dir, Disk, FileNode, Ino, Inode, NameChange, ROOT, eio};
 use crate::{
     limits::BLOCK_BYTES,
-    sim::{
+    simulated::{
         faults::{DiskFault, DiskOp},
         rng::SimRng,
     },
@@ -16,7 +16,7 @@ use std::{
 
 impl Disk {
     /// The inode that a path leads to.
-    pub(in crate::sim) fn resolve(&self, path: &Path) -> io::Result<Ino> {
+    pub(crate) fn resolve(&self, path: &Path) -> io::Result<Ino> {
         let mut at = ROOT;
         for part in parts(path)? {
             at = *self.dir(at)?.visible.get(part).ok_or(io::ErrorKind::NotFound)?;
@@ -86,7 +86,7 @@ impl Disk {
     }
 
     /// A new empty file, or the existing one emptied.
-    pub(in crate::sim) fn create(&mut self, path: &Path, rng: &mut SimRng) -> io::Result<Ino> {
+    pub(crate) fn create(&mut self, path: &Path, rng: &mut SimRng) -> io::Result<Ino> {
         let (dir, name) = self.entry(path)?;
         if let Some(ino) = self.dir(dir)?.visible.get(name).copied() {
             self.truncate(ino, 0)?;
@@ -109,7 +109,7 @@ impl Disk {
 
     /// Renames a file, replacing any target. As in POSIX, does nothing if both names link to the
     /// same file.
-    pub(in crate::sim) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
+    pub(crate) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let (from_dir, from_name) = self.entry(from)?;
         let (to_dir, to_name) = self.entry(to)?;
         let ino = *self.dir(from_dir)?.visible.get(from_name).ok_or(io::ErrorKind::NotFound)?;
@@ -125,7 +125,7 @@ impl Disk {
         Ok(())
     }
 
-    pub(in crate::sim) fn remove(&mut self, path: &Path) -> io::Result<()> {
+    pub(crate) fn remove(&mut self, path: &Path) -> io::Result<()> {
         let (dir, name) = self.entry(path)?;
         let ino = *self.dir(dir)?.visible.get(name).ok_or(io::ErrorKind::NotFound)?;
         self.file(ino)?;
@@ -133,7 +133,7 @@ impl Disk {
     }
 
     /// Returns a file's visible link count.
-    pub(in crate::sim) fn links(&self, path: &Path) -> io::Result<u64> {
+    pub(crate) fn links(&self, path: &Path) -> io::Result<u64> {
         let (dir, name) = self.entry(path)?;
         let ino = *self.dir(dir)?.visible.get(name).ok_or(io::ErrorKind::NotFound)?;
         let dirs = self
@@ -143,11 +143,7 @@ impl Disk {
         Ok(dirs.map(|dir| dir.visible.values().filter(|named| **named == ino).count() as u64).sum())
     }
 
-    pub(in crate::sim) fn create_dir_all(
-        &mut self,
-        path: &Path,
-        rng: &mut SimRng,
-    ) -> io::Result<()> {
+    pub(crate) fn create_dir_all(&mut self, path: &Path, rng: &mut SimRng) -> io::Result<()> {
         let mut at = ROOT;
         for part in parts(path)? {
             at = match self.dir(at)?.visible.get(part).copied() {
@@ -164,7 +160,7 @@ impl Disk {
         self.dir(at).map(drop)
     }
 
-    pub(in crate::sim) fn remove_dir(&mut self, path: &Path) -> io::Result<()> {
+    pub(crate) fn remove_dir(&mut self, path: &Path) -> io::Result<()> {
         let (dir, name) = self.entry(path)?;
         let ino = *self.dir(dir)?.visible.get(name).ok_or(io::ErrorKind::NotFound)?;
         if !self.dir(ino)?.visible.is_empty() {
@@ -173,18 +169,13 @@ impl Disk {
         self.change(dir, name, None, None).map(drop)
     }
 
-    pub(in crate::sim) fn list(&self, path: &Path) -> io::Result<Vec<String>> {
+    pub(crate) fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let ino = self.resolve(path)?;
         Ok(self.dir(ino)?.visible.keys().cloned().collect())
     }
 
     /// Ends a sync of a directory that began at `mark`.
-    pub(in crate::sim) fn sync_dir(
-        &mut self,
-        path: &Path,
-        mark: u64,
-        rng: &mut SimRng,
-    ) -> io::Result<()> {
+    pub(crate) fn sync_dir(&mut self, path: &Path, mark: u64, rng: &mut SimRng) -> io::Result<()> {
         let ino = self.resolve(path)?;
         self.dir(ino)?;
         self.refuse_if_read_only()?;

@@ -29,7 +29,7 @@ pub struct SimFile {
 
 impl SimFile {
     /// Wraps an inode whose handle count has already been incremented.
-    pub(super) fn opened(rt: SimRt, ino: Ino, path: PathBuf, writable: bool) -> Self {
+    pub(crate) fn opened(rt: SimRt, ino: Ino, path: PathBuf, writable: bool) -> Self {
         Self { rt, ino, path, writable }
     }
 
@@ -56,7 +56,7 @@ const NAME_NS: std::ops::RangeInclusive<u64> = 5_000..=500_000;
 
 impl SimRt {
     /// Runs `op` on this node's disk, unless this incarnation has ended.
-    pub(super) fn with_disk<T>(
+    pub(crate) fn with_disk<T>(
         &self,
         op: impl FnOnce(&mut Disk, &mut super::rng::SimRng) -> T,
     ) -> Option<T> {
@@ -71,7 +71,7 @@ impl SimRt {
     /// Calls `begin`, then `end` after a simulated latency, and returns the result of `end`. The
     /// last argument of `end` is whether the future is still awaited. Never completes if this
     /// incarnation has ended.
-    pub(super) async fn disk_op<B: 'static, T: 'static>(
+    pub(crate) async fn disk_op<B: 'static, T: 'static>(
         &self,
         op: DiskOp,
         path: &Path,
@@ -106,7 +106,7 @@ impl SimRt {
     }
 
     /// Runs a metadata operation, which takes effect on completion.
-    pub(super) async fn name_op<T: 'static>(
+    pub(crate) async fn name_op<T: 'static>(
         &self,
         doing: &'static str,
         path: &Path,
@@ -119,7 +119,7 @@ impl SimRt {
 }
 
 /// Returns a function that adds the operation and path to an error.
-pub(super) fn disk_error(
+pub(crate) fn disk_error(
     doing: &'static str,
     path: &Path,
 ) -> impl FnOnce(io::Error) -> IoError + use<> {
@@ -219,7 +219,7 @@ pub struct SimBuf {
 }
 
 impl SimBuf {
-    pub(super) fn new(capacity: usize) -> Self {
+    pub(crate) fn new(capacity: usize) -> Self {
         let capacity = capacity.next_multiple_of(BLOCK_BYTES);
         Self { bytes: Vec::with_capacity(capacity), capacity }
     }

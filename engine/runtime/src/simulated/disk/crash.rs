@@ -1,7 +1,7 @@
 //! Disk state after a power failure, a process exit or a failed sync.
 
 use super::{Change, Dirty, Disk, FileNode, Ino, Inode, NameChange, ROOT, SECTOR, pieces};
-use crate::sim::rng::SimRng;
+use crate::simulated::rng::SimRng;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io, mem,
@@ -36,7 +36,7 @@ impl WriteOutcome {
 impl Disk {
     /// Simulates a power failure: unsynced changes are kept, lost or torn per sector, then the
     /// plan's corruption is injected.
-    pub(in crate::sim) fn crash(&mut self, rng: &mut SimRng) {
+    pub(crate) fn crash(&mut self, rng: &mut SimRng) {
         self.remount(rng);
         self.inject_corruption(rng);
     }
@@ -71,7 +71,7 @@ impl Disk {
 
     /// Simulates a process exit: written data stays visible and unsynced. A read-only file system
     /// is remounted.
-    pub(in crate::sim) fn exit(&mut self, rng: &mut SimRng) {
+    pub(crate) fn exit(&mut self, rng: &mut SimRng) {
         if self.read_only {
             return self.remount(rng);
         }
@@ -166,7 +166,7 @@ impl Disk {
     }
 
     /// A synced name vanishes, as after a repair of the file system.
-    pub(in crate::sim) fn lose_name(&mut self, path: &Path, rng: &mut SimRng) -> io::Result<()> {
+    pub(crate) fn lose_name(&mut self, path: &Path, rng: &mut SimRng) -> io::Result<()> {
         self.remove(path)?;
         let change = self.names.pop().expect("remove has pushed one");
         self.apply_stable(&change);
@@ -177,7 +177,7 @@ impl Disk {
 
     /// Replaces all files with the given synced contents, to simulate a wiped disk, a swapped disk
     /// or an old image.
-    pub(in crate::sim) fn restore(
+    pub(crate) fn restore(
         &mut self,
         files: &BTreeMap<PathBuf, super::image::Image>,
         rng: &mut SimRng,
