@@ -59,6 +59,7 @@ pub mod topology;
 
 pub use cores::{Backend, Cores, CoresConfig, StartError};
 pub use error::{IoError, Result};
+pub use futures_util::future::LocalBoxFuture;
 pub use hash::{FxHashMap, FxHashSet};
 pub use ids::{CoreId, GroupId, Index, NodeId, Offset, Term};
 pub use rt::{

@@ -14,17 +14,16 @@ use crate::{
     signal::Signal,
 };
 use bytes::Bytes;
+use millpond_calls::Channel;
 use millpond_kafka::Request;
 use millpond_node::{
-    NodeError,
-    budget::MemoryPermit,
-    calls::Channel,
     config::FETCH_BYTES_MAX,
     documents::Presence,
-    partition::Produced,
     produce::{Attempts, Outcome},
 };
-use millpond_runtime::{Nanos, TransportSecurity};
+use millpond_partition::{NodeError, Produced};
+use millpond_resources::MemoryPermit;
+use millpond_runtime::{Nanos, Rt, TransportSecurity};
 use millpond_telemetry::metrics::RequestKind;
 use millpond_wire::messages::Kind;
 use std::{

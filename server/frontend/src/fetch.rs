@@ -5,11 +5,9 @@ use crate::{
     conn::{Conn, FETCH_BYTES_FIRST},
 };
 use millpond_metadata::quota::Direction;
-use millpond_node::{
-    budget::RequestPermit,
-    failure::code_of,
-    read::{Fetched, ReadRequest},
-};
+use millpond_node::read::{Fetched, ReadRequest};
+use millpond_partition::failure::code_of;
+use millpond_resources::RequestPermit;
 use millpond_runtime::Rt;
 use std::rc::Rc;
 

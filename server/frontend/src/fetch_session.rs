@@ -10,7 +10,7 @@ use millpond_kafka::{
     TopicKey,
     fetch::{EpochEnd, FetchPartition, FetchRequest, FetchedPartition},
 };
-use millpond_node::budget::{MemoryPermit, Pool};
+use millpond_resources::{MemoryPermit, Pool};
 use std::{collections::BTreeMap, rc::Rc};
 
 /// Kafka error codes.

@@ -48,7 +48,8 @@ mod writer;
 
 use conn::{Conn, Protocol, Queued};
 use millpond_metadata::quota::Direction;
-use millpond_node::{Core, budget::Pool};
+use millpond_node::Core;
+use millpond_resources::Pool;
 use millpond_runtime::{
     AnyListener, Conn as _, ConnWrite as _, IoError, Listener, Nanos, Rt, Runtime, SchedulingClass,
     Socket,

@@ -10,8 +10,9 @@ use crate::{
     receive_buffer::ReceiveBuffer,
 };
 use bytes::BytesMut;
+use millpond_calls;
 use millpond_metadata::catalog::{DiskGeneration, LogDirId};
-use millpond_node::{calls, shared::ForeignContact};
+use millpond_node::shared::ForeignContact;
 use millpond_raft::{LinkError, wire::Handshake};
 use millpond_runtime::{ConnRead, Nanos, Rt, Socket};
 use millpond_wire::{

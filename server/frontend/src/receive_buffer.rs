@@ -8,14 +8,14 @@
 //!
 //! The budget has two halves. One is a FIFO pool. The other is an overflow reserve that serves
 //! waiting frames newest first. It grants memory for a whole frame at once and fits any allowed
-//! length ([`MemoryPlan::frame_bytes_max`](millpond_node::config::MemoryPlan::frame_bytes_max)), so
+//! length ([`MemoryPlan::frame_bytes_max`](millpond_resources::MemoryPlan::frame_bytes_max)), so
 //! partial frames that hold the pool cannot deadlock. Under memory pressure, connections that stall
 //! mid-frame are closed sooner ([`super::timeouts`]).
 
 use crate::{Frontend, conn::Protocol, overflow::OverflowPermit};
 use bytes::BytesMut;
-use millpond_node::budget::MemoryPermit;
-use millpond_runtime::Nanos;
+use millpond_resources::MemoryPermit;
+use millpond_runtime::{Nanos, Rt};
 use millpond_wire::frame::HEAD_BYTES;
 
 /// Buffer size of an idle connection, in bytes.

@@ -16,7 +16,9 @@ use crate::{
 };
 use bytes::{Bytes, BytesMut};
 use millpond_kafka::versions;
-use millpond_node::{NodeError, budget::MemoryPermit, failure::code_of, produce::Outcome};
+use millpond_node::produce::Outcome;
+use millpond_partition::{NodeError, failure::code_of};
+use millpond_resources::MemoryPermit;
 use millpond_runtime::{ConnWrite, IoError, Nanos, Rt, SchedulingClass};
 use millpond_telemetry::metrics::RequestKind;
 use millpond_wire::{

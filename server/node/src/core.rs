@@ -45,12 +45,6 @@ use crate::{
         router::Router,
         validator::Validator,
     },
-    evaluator::Evaluator,
-    partition::Partition,
-    shard::{
-        Shards,
-        directory::{self, Directory},
-    },
     shared::Identity,
 };
 use millpond_log::Log;
@@ -58,8 +52,14 @@ use millpond_metadata::{
     catalog::{FOUNDER, LogDirId, META_GROUP, Replicas},
     quota::Quotas,
 };
+use millpond_partition::Partition;
 use millpond_raft::Driver;
+use millpond_resources::evaluator::Evaluator;
 use millpond_runtime::{CoreId, GroupId, NodeId, Rt, Runtime, mailbox::Sender};
+use millpond_shard_engine::{
+    Shards,
+    directory::{self, Directory},
+};
 use millpond_store::Store;
 use millpond_telemetry::{activity::Activity, metrics::CoreSnapshot};
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};

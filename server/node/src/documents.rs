@@ -89,9 +89,10 @@ pub use summaries::Computed;
 pub use transaction::{RecoveryToken, Step};
 pub use write::Written;
 
-use crate::{core::Core, cursors::Charge, transactions::Transaction};
+use crate::{core::Core, transactions::Transaction};
 use error::Result;
 use millpond_metadata::security::fingerprint;
+use millpond_resources::Charge;
 use millpond_runtime::{Nanos, NodeId, Rt, rt::timeout};
 use millpond_shard::{SessionId, TransactionId};
 use std::{rc::Rc, sync::Arc, time::Duration};

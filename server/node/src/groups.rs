@@ -17,13 +17,12 @@ mod transactions;
 use self::leadership_check::CoordinatorResponse;
 use crate::{
     core::{Core, coordinators::CoordinatorRef},
-    failure::not_owner,
     internal_topic::await_capacity,
-    partition::{CAPACITY_WAIT, Partition},
     partition_info::Bounds,
 };
 use millpond_coordinator::{Commit, CommittedOffset, Refused, partition_of};
 use millpond_metadata::catalog::OFFSETS;
+use millpond_partition::{CAPACITY_WAIT, Partition, failure::not_owner};
 use millpond_runtime::{CoreId, Rt};
 use millpond_wire::messages::{
     Code, CommitOffsets, CommitOffsetsReply, DeleteGroup, DescribeGroup, DescribeGroupReply, Done,

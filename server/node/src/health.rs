@@ -1,10 +1,9 @@
 //! Cluster health: per-node replica reports and their aggregation.
 
-use crate::{
-    Core, disk::fuller, node_info::to_wire, partition::LAG_ENTRIES_MAX, reconcile::intended_voters,
-};
+use crate::{Core, disk::fuller, node_info::to_wire, reconcile::intended_voters};
 use millpond_metadata::catalog::{META, META_GROUP, Partition};
-use millpond_runtime::{GroupId, NodeId, rt::timeout};
+use millpond_partition::LAG_ENTRIES_MAX;
+use millpond_runtime::{GroupId, NodeId, Rt, rt::timeout};
 use millpond_wire::messages::{
     Damage, DescribeClusterReply, Failure, Kind, Leads, NodeHealth, NodeInfo, NodeReport,
     NodeReportReply, TopicPartitions,

@@ -1,15 +1,12 @@
 //! Reads and writes the keyed records of the internal topics `__meta` and `__consumer_offsets`.
 
-use crate::{
-    failure::internal,
-    partition::{Partition, Pending},
-    shared::StartFailed,
-};
+use crate::shared::StartFailed;
 use millpond_batch::{
     Builder, Compression, DecompressLimits, HEADER_BYTES, Header, builder::NO_HEADERS, records,
 };
 use millpond_log::{DiskUse, Log, ReadLimits};
 use millpond_metadata::keyed::{BadRecord, Record};
+use millpond_partition::{Partition, Pending, failure::internal};
 use millpond_runtime::{GroupId, Offset, Rt, Runtime, rt::timeout};
 use millpond_wire::messages::Failure;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Finds the cores that own partitions and runs calls on them.
 
-use crate::{core::Core, error::NodeError, partition::Partition};
+use crate::core::Core;
 use millpond_log::LogError;
+use millpond_partition::{NodeError, Partition};
 use millpond_runtime::{CoreId, GroupId, Rt};
 use std::{collections::BTreeMap, rc::Rc};
 

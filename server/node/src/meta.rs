@@ -8,9 +8,7 @@
 use crate::{
     config::MEMORY_PER_CORE_MIN,
     core::Core,
-    failure::{internal, not_owner},
     internal_topic::{append_records, await_capacity},
-    partition::{CAPACITY_WAIT, Partition},
     shared::Stage,
 };
 use millpond_log::DiskUse;
@@ -18,7 +16,11 @@ use millpond_metadata::catalog::{
     AccountChange, CatalogError, CollectionChange, LogDirId, META_GROUP, Node, NodeState, Plan,
     Replica, Topic, regions::Vote,
 };
-use millpond_runtime::{CoreId, GroupId, Term, rt::timeout};
+use millpond_partition::{
+    CAPACITY_WAIT, Partition,
+    failure::{internal, not_owner},
+};
+use millpond_runtime::{CoreId, GroupId, Rt, Term, rt::timeout};
 use millpond_wire::messages::{
     AlterAcls, AlterQuota, AlterTopic, AlterUser, Code, CreateTopic, DeleteTopic, Failure,
     RebalanceReply,

@@ -1,10 +1,7 @@
 //! Looks up offsets by timestamp and by leader epoch, on the cores that own the partitions.
 
-use crate::{
-    core::Core,
-    error::NodeError,
-    partition::{EpochEnd, FoundOffset, OffsetTarget, Partition, VISIBLE_WAIT},
-};
+use crate::core::Core;
+use millpond_partition::{EpochEnd, FoundOffset, NodeError, OffsetTarget, Partition, VISIBLE_WAIT};
 use millpond_runtime::{NodeId, Offset, Rt};
 use millpond_wire::messages::{Kind, ListOffset, ListOffsets, ListOffsetsReply, ListedOffset};
 use std::{collections::BTreeMap, rc::Rc};

@@ -1,9 +1,10 @@
 //! Queries about partitions on any core: offset ranges, sizes, producers and read replicas.
 
-use crate::{core::Core, error::NodeError, partition::Partition};
+use crate::core::Core;
 use millpond_log::ProducerView;
 use millpond_metadata::catalog::Replica;
-use millpond_runtime::{GroupId, NodeId, Offset};
+use millpond_partition::{NodeError, Partition};
+use millpond_runtime::{GroupId, NodeId, Offset, Rt};
 use millpond_wire::messages::TopicInfo;
 use std::{collections::BTreeMap, rc::Rc};
 

@@ -17,18 +17,15 @@ mod transfer;
 
 pub use attempts::Attempts;
 
-use crate::{
-    core::{
-        Core,
-        append_queues::{Appended, Checked, ForwardedAppend},
-        mesh::Call,
-    },
-    error::{CoreStopped, NodeError},
-    partition::{CAPACITY_WAIT, Partition, Pending, Produced},
+use crate::core::{
+    Core,
+    append_queues::{Appended, Checked, ForwardedAppend},
+    mesh::Call,
 };
 use bytes::BytesMut;
 use millpond_batch::Header;
 use millpond_log::{Log, LogError};
+use millpond_partition::{CAPACITY_WAIT, CoreStopped, NodeError, Partition, Pending, Produced};
 use millpond_runtime::{CoreId, GroupId, NodeId, Rt, SchedulingClass, Term};
 use std::rc::Rc;
 use tokio::sync::oneshot;

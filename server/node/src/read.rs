@@ -17,18 +17,17 @@ mod types;
 pub use types::{Fetched, PartitionRead, ReadPosition, ReadRequest};
 
 use crate::{
-    budget::{MemoryPermit, RequestPermit},
     config::{FETCH_BYTES_DEFAULT, FETCH_WAIT_MS_MAX},
     core::{
         Core,
         partitions::{CollectionRoute, PartitionRoute},
     },
-    error::{CoreStopped, NodeError},
-    partition::{EpochEnd, Partition, VISIBLE_WAIT},
 };
 use bytes::Bytes;
 use millpond_batch::Header;
 use millpond_log::{Aborted, LogError};
+use millpond_partition::{CoreStopped, EpochEnd, NodeError, Partition, VISIBLE_WAIT};
+use millpond_resources::{MemoryPermit, RequestPermit};
 use millpond_runtime::{CoreId, GroupId, Offset, Rt, SchedulingClass};
 use std::{
     collections::BTreeMap,

@@ -1,7 +1,8 @@
 //! State shared by the cores and the control thread: lifecycle stage, listener ports and metrics.
 
-use crate::{addresses::Addresses, evaluator::Turn, transactions::Transactions, watch::Watch};
+use crate::{addresses::Addresses, transactions::Transactions, watch::Watch};
 use millpond_metadata::catalog::DiskGeneration;
+use millpond_resources::evaluator::Turn;
 use millpond_telemetry::metrics::{CoreSnapshot, History};
 use std::{
     fmt,

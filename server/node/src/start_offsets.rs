@@ -6,8 +6,9 @@
 //! A new leader adopts a follower's higher start offset, so deleted records do not reappear after a
 //! leader change.
 
-use crate::{Core, error::NodeError, partition::Partition};
+use crate::Core;
 use millpond_metadata::catalog::LogDirId;
+use millpond_partition::{NodeError, Partition};
 use millpond_runtime::{GroupId, NodeId, Offset, Rt, SchedulingClass, Term, rt::timeout};
 use millpond_wire::messages::{Code, Failure, Kind, Starts};
 use std::{collections::BTreeMap, rc::Rc, time::Duration};

@@ -1,7 +1,8 @@
 //! Deletes the oldest records of a partition on request.
 
-use crate::{core::Core, error::NodeError, partition::VISIBLE_WAIT};
+use crate::core::Core;
 use millpond_log::LogError;
+use millpond_partition::{NodeError, VISIBLE_WAIT};
 use millpond_runtime::{Offset, Rt};
 use millpond_wire::messages::{Code, DeleteRecords, DeleteRecordsReply, Failure, Kind};
 use std::rc::Rc;

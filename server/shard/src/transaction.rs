@@ -336,6 +336,14 @@ pub fn write_conflict(why: &str) -> Error {
     Error::new(Code::WRITE_CONFLICT, format!("write conflict: {why}; retry the transaction"))
 }
 
+/// A transaction that has not come further for a while.
+pub enum Overdue {
+    /// It is open, and this node has received its commands.
+    Open(NodeId),
+    /// It is prepared, and has these participants.
+    Prepared(Vec<GroupId>),
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -24,8 +24,8 @@ use super::{
 };
 use crate::{Frontend, conn::Conn};
 use millpond_kafka::{Api, Request, WireError};
-use millpond_node::budget::RequestPermit;
-use millpond_runtime::Nanos;
+use millpond_resources::RequestPermit;
+use millpond_runtime::{Nanos, Rt};
 use std::rc::Rc;
 
 apis! {

@@ -4,7 +4,7 @@
 use millpond_coordinator::classic::Refused;
 use millpond_kafka::{StrBytes, produce::RecordError};
 use millpond_log::LogError;
-use millpond_node::NodeError;
+use millpond_partition::NodeError;
 use millpond_wire::messages::{Argument, Code, Failure, TransactionRefusal as Refusal};
 
 pub(super) const NONE: i16 = 0;

@@ -22,12 +22,9 @@ use millpond_kafka::{
 };
 use millpond_log::Aborted;
 use millpond_metadata::security::acl::Operation;
-use millpond_node::{
-    NodeError,
-    budget::RequestPermit,
-    partition,
-    read::{PARTITION_BYTES, PartitionRead, ReadPosition, ReadRequest},
-};
+use millpond_node::read::{PARTITION_BYTES, PartitionRead, ReadPosition, ReadRequest};
+use millpond_partition::{self, NodeError};
+use millpond_resources::RequestPermit;
 use millpond_runtime::{NodeId, Offset, Rt};
 use std::{collections::BTreeSet, num::NonZeroU32, rc::Rc};
 

@@ -26,7 +26,7 @@ use millpond_metadata::{
     catalog::OFFSETS,
     security::acl::{Operation, ResourceType},
 };
-use millpond_node::budget::RequestPermit;
+use millpond_resources::RequestPermit;
 use millpond_runtime::Rt;
 use millpond_wire::messages::Failure;
 use std::rc::Rc;

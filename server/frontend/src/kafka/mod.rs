@@ -65,7 +65,7 @@ use crate::{
 use bytes::Bytes;
 use kafka_protocol::protocol::{Decodable, Encodable};
 use millpond_kafka::{Api, Request, StrBytes, WireError, frame, guard};
-use millpond_node::budget::{MemoryPermit, RequestPermit};
+use millpond_resources::{MemoryPermit, RequestPermit};
 use millpond_runtime::{Nanos, Rt};
 use millpond_telemetry::metrics::RequestKind;
 use std::rc::Rc;

@@ -10,7 +10,8 @@ use kafka_protocol::messages::{
 };
 use millpond_kafka::{Request, WireError};
 use millpond_metadata::security::acl::{Operation, ResourceType};
-use millpond_node::{offset_lookup::OffsetQuery, partition::OffsetTarget};
+use millpond_node::offset_lookup::OffsetQuery;
+use millpond_partition::OffsetTarget;
 use millpond_runtime::Rt;
 use std::rc::Rc;
 

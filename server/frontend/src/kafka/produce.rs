@@ -22,7 +22,9 @@ use millpond_kafka::{
 use millpond_metadata::{
     catalog::names::NAME_BYTES_MAX, quota::Direction, security::acl::Operation,
 };
-use millpond_node::{NodeError, budget::MemoryPermit, partition::Produced, produce::Outcome};
+use millpond_node::produce::Outcome;
+use millpond_partition::{NodeError, Produced};
+use millpond_resources::MemoryPermit;
 use millpond_runtime::{Nanos, Rt};
 use std::{collections::BTreeMap, rc::Rc};
 

@@ -13,7 +13,7 @@ use kafka_protocol::messages::ProducerId;
 use millpond_batch::Header;
 use millpond_kafka::{Table, produce::ProducePartition};
 use millpond_log::ProducerView;
-use millpond_node::NodeError;
+use millpond_partition::NodeError;
 use millpond_runtime::Rt;
 use millpond_wire::messages::{JoinTransaction, TopicPartitions, TransactionRefusal as Refusal};
 use std::{

@@ -13,7 +13,6 @@ use millpond_mongo::{
     reply::{CursorBatch, with_fields},
 };
 use millpond_node::{
-    budget::MemoryPermit,
     documents::{
         Batch, Caller, CursorOptions, DocumentError, Documents, EVENT_CARRIER, List, OFFSET_LOCKS,
         PROJECTION_PROGRESS, Query,
@@ -21,6 +20,7 @@ use millpond_node::{
     regions::REGION_PROGRESS,
 };
 use millpond_query::{Code, Error};
+use millpond_resources::MemoryPermit;
 use millpond_runtime::{Nanos, Rt, Runtime};
 use millpond_shard::CommitTime;
 use std::{borrow::Cow, cell::Cell, rc::Rc};

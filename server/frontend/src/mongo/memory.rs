@@ -4,7 +4,7 @@
 //! the other protocols, and small commands never queue behind large ones.
 
 use crate::limits::DECODE_FACTOR;
-use millpond_node::budget::{MemoryPermit, Pool};
+use millpond_resources::{MemoryPermit, Pool};
 
 /// Memory of the futures that execute a command, in bytes.
 const COMMAND_BYTES: usize = 4 * 1024;

@@ -17,7 +17,7 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_mongo::frame::{self, Frame, FrameError, Message, ReplyTo};
-use millpond_node::budget::MemoryPermit;
+use millpond_resources::MemoryPermit;
 use millpond_runtime::{Nanos, Rt};
 use millpond_telemetry::metrics::RequestKind;
 use std::pin::pin;

@@ -16,7 +16,8 @@ use crate::{
 use bytes::{Bytes, BytesMut};
 use millpond_batch::Header;
 use millpond_metadata::quota::Direction;
-use millpond_node::{NodeError, produce::Outcome};
+use millpond_node::produce::Outcome;
+use millpond_partition::NodeError;
 use millpond_runtime::{Nanos, Rt};
 use millpond_wire::{
     VERSION,

@@ -2,12 +2,12 @@
 
 use millpond_log::Aborted;
 use millpond_node::{
-    Core, NodeError,
+    Core,
     offset_lookup::OffsetQuery,
-    partition::{FoundOffset, OffsetTarget, Produced},
     read::{PartitionRead, ReadPosition, ReadRequest},
 };
-use millpond_runtime::Offset;
+use millpond_partition::{FoundOffset, NodeError, OffsetTarget, Produced};
+use millpond_runtime::{Offset, Rt};
 use millpond_wire::messages::{
     AbortedTransaction, DeleteRecords, DeleteRecordsReply, EpochEnd, Failure, Fetch,
     FetchPartition, FetchReply, FetchedPartition, ListOffsets, ListOffsetsReply, ListedOffset,

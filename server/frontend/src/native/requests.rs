@@ -17,28 +17,26 @@ use crate::{
     redact::{NamesTopics, redact},
 };
 use bytes::{Bytes, BytesMut};
-use millpond_metadata::catalog::acl_entry;
 use millpond_metadata::{
-    catalog::{NodeState, Replica, quotas::to_wire},
+    catalog::{NodeState, Replica, acl_entry, quotas::to_wire},
     security::{
         Credential, Mechanism,
         acl::{Operation, ResourceType},
     },
 };
 use millpond_node::{
-    budget::{MemoryPermit, RequestPermit},
     documents::Caller,
     meta::{Change, Changed},
     read::{Fetched, PARTITION_BYTES},
 };
+use millpond_resources::{MemoryPermit, RequestPermit};
 use millpond_runtime::{GroupId, NodeId, Rt};
-use millpond_wire::messages::ListAclsReply;
 use millpond_wire::{
     frame::{Flags, Frame, encode_into},
     messages::{
         AlterNode, Code, CommitOffsets, DescribeGroupReply, Done, Failure, FetchOffsetsReply,
-        GroupHeartbeat, GroupHeartbeatReply, Kind, ListQuotasReply, ListUsersReply, Metadata,
-        Moved, NodeChange, Rebalance, ReplicaInfo, TopicReply, UserCredential, UserInfo,
+        GroupHeartbeat, GroupHeartbeatReply, Kind, ListAclsReply, ListQuotasReply, ListUsersReply,
+        Metadata, Moved, NodeChange, Rebalance, ReplicaInfo, TopicReply, UserCredential, UserInfo,
     },
 };
 use prost::Message;

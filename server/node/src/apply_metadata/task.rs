@@ -1,11 +1,12 @@
 //! The task on core 0 that reads committed metadata and has every local core apply it.
 
-use crate::{apply_metadata::ApplyError, core::Core, internal_topic, partition::Partition};
+use crate::{apply_metadata::ApplyError, core::Core, internal_topic};
 use millpond_log::LogError;
 use millpond_metadata::{
     catalog::{Catalog, LogDirId, META, META_GROUP},
     keyed::Record,
 };
+use millpond_partition::Partition;
 use millpond_runtime::{Offset, Rt, SchedulingClass};
 use std::{rc::Rc, time::Duration};
 use tokio::sync::Notify;

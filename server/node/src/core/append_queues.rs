@@ -3,13 +3,10 @@
 //! Each holds a permit from the forwarding pool of the core that received it, which bounds the
 //! queues: producers wait when that pool is empty.
 
-use crate::{
-    budget::MemoryPermit,
-    error::NodeError,
-    partition::{Partition, Pending},
-};
 use bytes::BytesMut;
 use millpond_batch::Header;
+use millpond_partition::{NodeError, Partition, Pending};
+use millpond_resources::MemoryPermit;
 use millpond_runtime::{FxHashMap, GroupId, Rt};
 use std::{
     cell::{Cell, RefCell},

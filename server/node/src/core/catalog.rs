@@ -1,10 +1,10 @@
 //! A core's copy of the cluster metadata.
 
-use crate::error::NodeError;
 use millpond_metadata::{
     catalog::{Catalog, DiskGeneration, Effect, NodeState},
     keyed::{BadRecord, Record},
 };
+use millpond_partition::NodeError;
 use millpond_runtime::{GroupId, NodeId};
 use std::{
     cell::{Cell, Ref, RefCell},

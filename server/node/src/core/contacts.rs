@@ -3,8 +3,9 @@
 //! Each core sends its own heartbeats, so no core depends on another for its lease. The lease only
 //! bounds what a home that is cut off still acknowledges. Regions converge whatever the clocks do.
 
-use crate::{budget::Pool, calls::Links};
+use millpond_calls::Links;
 use millpond_metadata::catalog::regions::{RegionId, RegionMap};
+use millpond_resources::Pool;
 use millpond_runtime::Nanos;
 use std::{
     cell::{Cell, RefCell},

@@ -2,9 +2,10 @@
 //!
 //! Each is the state machine of one partition of `__consumer_offsets` that the core leads.
 
-use crate::{failure::not_owner, internal_topic::append_records, partition::Partition};
+use crate::internal_topic::append_records;
 use millpond_coordinator::{Commit, Coordinator};
 use millpond_metadata::keyed::Record;
+use millpond_partition::{Partition, failure::not_owner};
 use millpond_runtime::{Offset, Rt, Runtime, Term};
 use millpond_wire::messages::{Code, CommitOffsetsReply, Failure};
 use std::{

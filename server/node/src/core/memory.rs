@@ -1,10 +1,7 @@
 //! The memory pools of a core.
 
-use crate::{
-    budget::{Pool, RequestPools},
-    config::MemoryPlan,
-};
 use millpond_log::Log;
+use millpond_resources::{MemoryPlan, Pool, RequestPools};
 use millpond_runtime::{Rt, Runtime, SchedulingClass};
 use std::cell::Cell;
 

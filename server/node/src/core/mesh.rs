@@ -4,10 +4,8 @@
 //! so state changes are never left half done. Forwarded batches are not tasks: they are appended in
 //! arrival order (see [`crate::produce`]).
 
-use crate::{
-    core::{Core, append_queues::ForwardedAppend},
-    error::CoreStopped,
-};
+use crate::core::{Core, append_queues::ForwardedAppend};
+use millpond_partition::CoreStopped;
 use millpond_runtime::{CoreId, Rt, SchedulingClass, mailbox::Sender};
 use std::{future::Future, pin::Pin, rc::Rc};
 use tokio::sync::oneshot;

@@ -1,6 +1,7 @@
 //! Progress of the metadata log. Only core 0 uses it.
 
-use crate::{core::lifecycle::Lifecycle, error::CoreStopped};
+use crate::core::lifecycle::Lifecycle;
+use millpond_partition::CoreStopped;
 use millpond_runtime::Offset;
 use std::{
     cell::{Cell, RefCell},

@@ -1,14 +1,12 @@
 //! The partitions that a core owns and the routes to all others, derived from the catalog.
 
-use crate::{
-    core::{log_dirs::LogDirs, validator::ProduceRules},
-    partition::Partition,
-};
+use crate::core::{log_dirs::LogDirs, validator::ProduceRules};
 use millpond_log::Log;
 use millpond_metadata::catalog::{
     Catalog, Collection, Hosting, LogDirId, META_GROUP, Topic, regions::Stream,
     settings::DocumentFormat,
 };
+use millpond_partition::Partition;
 use millpond_runtime::{CoreId, FxHashMap, GroupId, Rt};
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
 

@@ -1,10 +1,8 @@
 //! What a core keeps to execute commands on documents; see [`crate::documents`].
 
-use crate::{
-    calls::{Links, ServingPools},
-    config::MemoryPlan,
-    cursors::{Budget, CursorTable},
-};
+use crate::cursors::CursorTable;
+use millpond_calls::{Links, ServingPools};
+use millpond_resources::{Budget, MemoryPlan};
 use millpond_runtime::{GroupId, Nanos};
 use millpond_shard::{SessionId, TransactionId, transaction::Publisher};
 use std::{

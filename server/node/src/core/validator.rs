@@ -3,15 +3,15 @@
 //! Most batches take one step. A large one takes several and yields in between; later batches of
 //! its producer wait, which preserves order. Decompressors hold memory between steps, so only one
 //! batch per core may be partly decompressed. That takes at most 16 MiB from the reserve in
-//! [`MemoryPlan`](crate::config::MemoryPlan).
+//! [`MemoryPlan`](millpond_resources::MemoryPlan).
 
-use crate::{error::NodeError, partition::check_length};
 use bytes::BytesMut;
 use millpond_batch::{
     BatchError, DecompressLimits, Header, RecordError, RecordFault, Rules, Scratch, Validated,
     Validation,
 };
 use millpond_metadata::catalog::TopicSettings;
+use millpond_partition::{NodeError, check_length};
 use millpond_runtime::{Rt, Runtime};
 use millpond_telemetry::metrics::RefusedRecords;
 use std::cell::RefCell;

@@ -1,13 +1,7 @@
 //! A query in progress: its input, its pipeline, and the memory of both.
 
-use super::{
-    budget::{Activity, Charge},
-    position::Position,
-    scatter::Scatter,
-    spill::SpillFile,
-    stream::Stream,
-};
-use crate::{evaluator::Evaluator, transactions::Transaction};
+use super::{position::Position, scatter::Scatter, spill::SpillFile, stream::Stream};
+use crate::transactions::Transaction;
 use millpond_bson::Document;
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{
@@ -15,7 +9,8 @@ use millpond_query::{
     pipeline::Step,
     request::{Request, Requester, Response},
 };
-use millpond_runtime::Nanos;
+use millpond_resources::{Activity, Charge, bytes_of, evaluator::Evaluator};
+use millpond_runtime::{Nanos, Rt};
 use millpond_shard::{CommitTime, ReadConcern, Scanned};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -26,8 +21,6 @@ use std::{
 const CURSOR_BYTES: usize = 1 << 10;
 /// Memory of a pipeline, besides what grows with its specification.
 const PIPELINE_BYTES: usize = 2 << 10;
-/// Memory of a document besides its bytes.
-const DOCUMENT_OVERHEAD_BYTES: usize = 64;
 /// A smaller document is copied out of its page or block, which it would otherwise keep alive.
 const DETACH_BELOW_BYTES: usize = 1 << 20;
 /// The memory with which a sort or a group can spill: a short run, or the merge of two.
@@ -38,11 +31,6 @@ const SPARE_BYTES: usize = 128 << 10;
 const LARGE_PAGE_BYTES: usize = 256 << 10;
 /// Stages that hold less are not worth a temporary file.
 const SPOOLED_BYTES_MIN: usize = 16 << 10;
-
-/// Returns the memory that a document takes.
-pub(crate) fn bytes_of(document: &Document) -> usize {
-    document.byte_len() + DOCUMENT_OVERHEAD_BYTES
-}
 
 /// Documents that do not come from a collection, such as the description of each collection.
 pub struct List {

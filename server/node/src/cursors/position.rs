@@ -1,6 +1,5 @@
 //! How far the scan of a shard has come, and the request for its next page.
 
-use super::seen::SeenIds;
 use bytes::Bytes;
 use millpond_bson::{
     Document,
@@ -12,6 +11,7 @@ use millpond_query::{
     index::IndexId,
     plan::{Access, Leg},
 };
+use millpond_resources::SeenIds;
 use millpond_shard::{CommitTime, Order, ReadConcern, Scan, ScanFilter, Scanned, ShardId};
 use std::sync::Arc;
 

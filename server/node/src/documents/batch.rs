@@ -7,17 +7,15 @@ use super::{
     resolve::Target,
     watch::{Patience, Round},
 };
-use crate::{
-    budget::MemoryPermit,
-    cursors::{Activity, BlockOperation, Cursor, CursorId, Input, bytes_of},
-    error::CoreStopped,
-};
+use crate::cursors::{BlockOperation, Cursor, CursorId, Input};
 use millpond_bson::{DOCUMENT_BYTES_MAX, Document};
+use millpond_partition::CoreStopped;
 use millpond_query::{
     Code, Error, Pipeline,
     pipeline::Step,
     request::{self, Page, Request, Requester, Subquery},
 };
+use millpond_resources::{Activity, MemoryPermit, bytes_of};
 use millpond_runtime::{Nanos, Rt};
 use millpond_shard::{CommitTime, Operation, Response, Scanned};
 use std::sync::Arc;

@@ -11,7 +11,6 @@ use super::{
 };
 use crate::{
     core::Core,
-    shard::commit::Overdue,
     transactions::{Effects, Phase, Transaction},
 };
 use futures_lite::future::zip;
@@ -21,7 +20,7 @@ use millpond_runtime::{GroupId, NodeId, Rt, SchedulingClass, rt::timeout};
 use millpond_shard::{
     CommitTime, Operation, Response, ShardId, TransactionId,
     transaction::{
-        Command, Decision, Events, Manifest, Outputs, Publisher, Status, decide,
+        Command, Decision, Events, Manifest, Outputs, Overdue, Publisher, Status, decide,
         no_such_transaction,
     },
 };
@@ -372,7 +371,7 @@ impl Core {
 
     /// Spawns a task for each overdue transaction of a shard that has none.
     async fn recover_overdue(self: Rc<Self>, group: GroupId) {
-        for (id, overdue) in self.overdue_transactions(group).await.unwrap_or_default() {
+        for (id, overdue) in self.shards.overdue(&*self, group).await.unwrap_or_default() {
             if !self.router.recovering.borrow_mut().insert((group, id)) {
                 continue;
             }

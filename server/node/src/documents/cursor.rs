@@ -9,13 +9,14 @@ use super::{
     reservation::Reservation,
 };
 use crate::{
-    calls::Destination,
     core::Core,
-    cursors::{CursorId, Owner, bytes_of, not_found},
+    cursors::{CursorId, Owner, not_found},
 };
 use millpond_bson::DOCUMENT_BYTES_MAX;
+use millpond_calls::Destination;
 use millpond_metadata::security::fingerprint;
 use millpond_query::Error as QueryError;
+use millpond_resources::bytes_of;
 use millpond_runtime::{Nanos, NodeId, Rt, SchedulingClass};
 use std::{borrow::Borrow, rc::Rc, sync::Arc, time::Duration};
 

@@ -1,7 +1,8 @@
 //! Why a command on documents fails.
 
-use crate::{calls::CallError, error::CoreStopped, failure::is_final};
+use millpond_calls::CallError;
 use millpond_metadata::catalog::{CatalogError, Namespace};
+use millpond_partition::{CoreStopped, failure::is_final};
 use millpond_query::{Code, Error as QueryError};
 use millpond_shard::ErrorKind;
 use millpond_wire::messages::{Code as NativeCode, Failure};

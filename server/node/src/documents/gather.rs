@@ -8,15 +8,13 @@ use super::{
     query::{Explained, Query, ReadOptions},
     selection::Selection,
 };
-use crate::{
-    cursors::{Activity, Charge, Input, Order, Position, Scatter, bytes_of},
-    evaluator::Movable,
-};
+use crate::cursors::{Input, Order, Position, Scatter};
 use millpond_bson::{
     ArrayRef, Document,
     key::{self, Direction},
 };
 use millpond_query::Pipeline;
+use millpond_resources::{Activity, Charge, bytes_of, evaluator::Movable};
 use millpond_runtime::Rt;
 use millpond_shard::{
     CommitTime, Operation, ReadConcern, Reduction, Response, Scanned, ShardId,

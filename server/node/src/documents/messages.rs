@@ -1,11 +1,9 @@
 //! The bodies of the messages on call links, in the encoding of [`millpond_shard::proto`].
 
 use super::{batch::Batch, error::DocumentError};
-use crate::{
-    calls::CallClass,
-    cursors::{CursorId, Owner},
-};
+use crate::cursors::{CursorId, Owner};
 use bytes::Bytes;
+use millpond_calls::CallClass;
 use millpond_metadata::catalog::{
     Alter, Closed, Closure, Collection, CollectionChange, Namespace, Rename, Sharding,
 };

@@ -11,10 +11,7 @@ use super::{
     resolve::options_of,
     write::Recipient,
 };
-use crate::{
-    cursors::{Activity, Cursor},
-    evaluator::Movable,
-};
+use crate::cursors::Cursor;
 use bytes::Bytes;
 use millpond_bson::{Document, Value, doc, value};
 use millpond_metadata::catalog::{Collection, Namespace};
@@ -22,6 +19,7 @@ use millpond_query::{
     Code, Context, Error, Pipeline,
     pipeline::{Merge, Sink, WhenMatched, WhenNotMatched},
 };
+use millpond_resources::{Activity, evaluator::Movable};
 use millpond_runtime::Rt;
 use millpond_shard::{Action, Outcome, SessionId, Statement, TransactionId, Write};
 

@@ -9,6 +9,7 @@ use super::{
 use crate::cursors::Input;
 use millpond_bson::{Document, DocumentBuilder, key::Direction};
 use millpond_query::{Pipeline, Sort, plan::Hint};
+use millpond_runtime::Rt;
 use millpond_shard::{Operation, Order, PlanRequest, Response, ScanFilter};
 
 impl Documents<'_> {

@@ -7,10 +7,7 @@ use super::{
     resolve::{SHARDED_LIST, Target, is_computed},
     selection::{Selection, outputs_of_projection, outputs_of_stages},
 };
-use crate::{
-    cursors::{Charge, Coverage, Cursor, Input, List, Position, Scope, WORKING_BYTES},
-    evaluator::LARGE_STATEMENT_BYTES,
-};
+use crate::cursors::{Coverage, Cursor, Input, List, Position, Scope, WORKING_BYTES};
 use millpond_bson::{
     Array, ArrayRef, Document, DocumentRef, Timestamp, ValueRef,
     key::{self, Direction},
@@ -21,6 +18,7 @@ use millpond_query::{
     pipeline::{Find, Sink, Source, with_early_filters, with_implied_conditions},
     plan::{self, Hint, Hints},
 };
+use millpond_resources::{Charge, evaluator::LARGE_STATEMENT_BYTES};
 use millpond_runtime::Rt;
 use millpond_shard::{CommitTime, ReadConcern};
 

@@ -4,12 +4,9 @@
 //! discarded and read again after the wait. What cannot be produced again is charged to the query
 //! budget during the wait.
 
-use crate::{
-    budget::{MemoryPermit, Pool},
-    calls::CALL_BYTES,
-    cursors::{Activity, Charge},
-};
+use millpond_calls::CALL_BYTES;
 use millpond_query::Error;
+use millpond_resources::{Activity, Charge, MemoryPermit, Pool};
 
 /// A permit that grows and shrinks. Up to [`CALL_BYTES`] count as part of the request.
 pub(super) struct Reservation<'a> {

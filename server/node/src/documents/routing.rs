@@ -7,10 +7,8 @@ use super::{
     messages::{Call, Control},
     retry::Retries,
 };
-use crate::{
-    calls::{CallError, Destination},
-    core::Core,
-};
+use crate::core::Core;
+use millpond_calls::{CallError, Destination};
 use millpond_metadata::catalog::{Hosting, Partition};
 use millpond_runtime::{GroupId, NodeId, Rt};
 use millpond_shard::{

@@ -6,13 +6,10 @@ use super::{
     messages::{Call, Control},
     reservation::Reservation,
 };
-use crate::{
-    budget::MemoryPermit,
-    calls::{CALL_BYTES, CallClass, Channel, HANDSHAKE_BYTES, Inbox, Message, accept},
-    core::Core,
-    meta::Change,
-};
+use crate::{core::Core, meta::Change};
 use bytes::{Bytes, BytesMut};
+use millpond_calls::{CALL_BYTES, CallClass, Channel, HANDSHAKE_BYTES, Inbox, Message, accept};
+use millpond_resources::MemoryPermit;
 use millpond_runtime::{ConnRead, NodeId, Rt, SchedulingClass, rt::timeout};
 use millpond_shard::{
     Error as ShardError, ErrorKind, Operation, Request, Response, ShardId, proto,

@@ -13,13 +13,14 @@
 use super::Documents;
 use crate::{
     core::Core,
-    cursors::{Activity, BlockOperation, Charge, SpillFile, SpillJob},
+    cursors::{BlockOperation, SpillFile, SpillJob},
 };
 use bytes::{Buf, Bytes};
 use millpond_query::{
     Code, Error, Result,
     request::{BLOCK_BYTES_MAX, BlockId, Response},
 };
+use millpond_resources::{Activity, Charge};
 use millpond_runtime::{AnyFile, File, IoBuf, IoError, Open, Rt, Runtime, SchedulingClass};
 use std::path::PathBuf;
 use tokio::sync::mpsc;

@@ -7,14 +7,11 @@ use super::{
     query::{Explained, Query, ReadOptions},
     reservation::Reservation,
 };
-use crate::{
-    budget::MemoryPermit,
-    cursors::{Activity, Cursor},
-    evaluator::Movable,
-};
+use crate::cursors::Cursor;
 use millpond_bson::{Array, Document, array};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{Distinct, pipeline::Find};
+use millpond_resources::{Activity, MemoryPermit, evaluator::Movable};
 use millpond_runtime::Rt;
 use millpond_shard::CommitTime;
 

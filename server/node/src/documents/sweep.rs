@@ -1,12 +1,13 @@
 //! The periodic work of leaders on indexes: deletes the documents that TTL indexes have expired, and
 //! completes the indexes whose `createIndexes` was interrupted. Also aborts expired transactions.
 
-use crate::{core::Core, shard::execution::Host};
+use crate::core::Core;
 use millpond_query::index::Index;
 use millpond_runtime::{GroupId, Rt, SchedulingClass};
 use millpond_shard::{
     Action, Error, ErrorKind, Modify, Operation, Request, Response, Write, indexes::IndexCommand,
 };
+use millpond_shard_engine::Host;
 use std::{rc::Rc, time::Duration};
 
 /// The pause between two sweeps.

@@ -8,8 +8,9 @@ use super::{
     concurrent::try_join_all,
     error::{DocumentError, Result},
 };
-use crate::cursors::{Activity, Coverage, Stream, check_shards};
+use crate::cursors::{Coverage, Stream, check_shards};
 use millpond_query::pipeline::ChangeStream;
+use millpond_resources::Activity;
 use millpond_runtime::{Nanos, Offset, Rt};
 use millpond_shard::{
     Changed, CommitTime, Operation, ReadChanges, Response, ShardId, time::FUTURE_MS_MAX,

@@ -7,10 +7,10 @@ use super::{
     reservation::Reservation,
     resolve::{Target, shard_key_of},
 };
-use crate::{budget::MemoryPermit, cursors::Activity, evaluator::Movable};
 use millpond_bson::Document;
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{Code, Error, Projection};
+use millpond_resources::{Activity, MemoryPermit, evaluator::Movable};
 use millpond_runtime::Rt;
 use millpond_shard::{
     Action, CommitTime, Operation, Outcome, Response, Statement, Write, evaluate::Outcomes,

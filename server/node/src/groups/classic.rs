@@ -2,18 +2,14 @@
 //! SyncGroup wait here, bounded by the group's timeouts.
 
 use super::Core;
-use crate::{
-    core::coordinators::CoordinatorRef,
-    failure::not_owner,
-    internal_topic::await_capacity,
-    partition::{CAPACITY_WAIT, Partition},
-};
+use crate::{core::coordinators::CoordinatorRef, internal_topic::await_capacity};
 use millpond_coordinator::{
     Coordinator,
     classic::{
         Described, Join, Joined, LeavingMember, MemberRef, PendingResponse, Refused, Sync, Synced,
     },
 };
+use millpond_partition::{CAPACITY_WAIT, Partition, failure::not_owner};
 use millpond_runtime::Rt;
 use millpond_wire::messages::{
     CommitOffsetsReply, DescribeGroup, DescribeGroupReply, Failure, Position, TopicPartitions,

@@ -2,11 +2,13 @@
 //! durable before a member sees it.
 
 use super::{Core, classic::GroupResult};
-use crate::{internal_topic::await_capacity, partition::CAPACITY_WAIT};
+use crate::internal_topic::await_capacity;
 use millpond_coordinator::{
     classic::MemberRef,
     consumer::{ConsumerHeartbeat, ConsumerHeartbeatResponse, Described},
 };
+use millpond_partition::CAPACITY_WAIT;
+use millpond_runtime::Rt;
 use millpond_wire::messages::{Failure, FetchOffsetsReply};
 use std::{collections::BTreeSet, rc::Rc};
 

@@ -8,12 +8,12 @@
 //! Heartbeats that succeed or make the member retry are exempt: they are frequent, and the next one
 //! reveals the new coordinator.
 
-use crate::failure::is_final;
 use millpond_coordinator::{
     classic::{self, Joined, Synced},
     consumer::{self, ConsumerHeartbeatResponse},
     transactions::{DescribedTransaction, Step},
 };
+use millpond_partition::failure::is_final;
 use millpond_wire::messages::{
     CommitOffsetsReply, DescribeGroupReply, Done, Failure, FetchOffsetsReply, GroupHeartbeatReply,
     JoinTransactionReply, TransactionRefusal,
@@ -78,8 +78,8 @@ impl<T: CoordinatorResponse> CoordinatorResponse for Vec<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failure::not_owner;
     use millpond_coordinator::transactions::ProducerIdAndEpoch;
+    use millpond_partition::failure::not_owner;
     use millpond_wire::messages::{Code, CommitFailure};
 
     /// Fatal errors and previously decided outcomes need a leadership check; frequent retriable

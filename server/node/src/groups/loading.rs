@@ -2,13 +2,12 @@
 
 use crate::{
     core::{Core, coordinators::CoordinatorRef},
-    failure::not_owner,
     internal_topic,
-    partition::Partition,
     shared::StartFailed,
 };
 use millpond_coordinator::{Coordinator, EPOCHS_AFTER_MAX};
 use millpond_metadata::catalog::OFFSETS;
+use millpond_partition::{Partition, failure::not_owner};
 use millpond_runtime::{Rt, Term};
 use millpond_wire::messages::{Code, Failure};
 use std::rc::Rc;

@@ -4,10 +4,10 @@ use super::{RECORDS_PER_BATCH, no_offsets};
 use crate::{
     core::{Core, coordinators::CoordinatorRef},
     internal_topic::await_capacity,
-    partition::CAPACITY_WAIT,
 };
 use millpond_coordinator::TopicView;
 use millpond_metadata::{catalog::Topic, keyed::Record};
+use millpond_partition::CAPACITY_WAIT;
 use millpond_runtime::{
     Rt, SchedulingClass,
     rt::{timeout, to_next},

@@ -9,13 +9,7 @@
 //!   this work.
 
 use super::{Core, classic::GroupResult};
-use crate::{
-    core::coordinators::CoordinatorRef,
-    error::NodeError,
-    failure::not_owner,
-    internal_topic::await_capacity,
-    partition::{CAPACITY_WAIT, Partition},
-};
+use crate::{core::coordinators::CoordinatorRef, internal_topic::await_capacity};
 use millpond_batch::Marker;
 use millpond_coordinator::{
     Coordinator, Part,
@@ -25,6 +19,7 @@ use millpond_coordinator::{
 };
 use millpond_log::ProducerView;
 use millpond_metadata::catalog::OFFSETS;
+use millpond_partition::{CAPACITY_WAIT, NodeError, Partition, failure::not_owner};
 use millpond_runtime::{CoreId, NodeId, Rt, SchedulingClass};
 use millpond_wire::messages::{
     Code, CommitOffsetsReply, DisownTransaction, DisownTransactionReply, EndTransaction,

@@ -8,9 +8,9 @@
 //! unacknowledged batch. So a batch is the *oldest* if its sequence is not above that of the batch
 //! before it. Only the oldest batch may skip a sequence; any other gets an error that is retried.
 
-use crate::{error::NodeError, partition::Partition};
 use millpond_batch::Header;
 use millpond_log::{LogError, producers::WINDOW};
+use millpond_partition::{NodeError, Partition};
 use millpond_runtime::{GroupId, Rt};
 use millpond_wire::messages::{Code, Failure};
 use std::{cell::RefCell, collections::BTreeMap};

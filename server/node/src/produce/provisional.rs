@@ -6,10 +6,10 @@
 
 use crate::{
     core::{Core, partitions::Route},
-    error::NodeError,
     meta::Change,
 };
-use millpond_runtime::rt::timeout;
+use millpond_partition::NodeError;
+use millpond_runtime::{Rt, rt::timeout};
 use millpond_wire::messages::{AlterTopic, Kind, TopicReply};
 use std::{rc::Rc, time::Duration};
 

@@ -4,15 +4,12 @@
 //! else the addressed partition in the home. If another node leads that, the batch is forwarded.
 
 use super::{FORWARD_OVERHEAD_BYTES, Outcome};
-use crate::{
-    core::{Core, append_queues::Checked, partitions::Route},
-    error::NodeError,
-    partition::{Partition, Pending, regional::salted},
-};
+use crate::core::{Core, append_queues::Checked, partitions::Route};
 use bytes::BytesMut;
 use millpond_batch::{Header, Producer, stamp_producer};
 use millpond_log::LogError;
 use millpond_metadata::catalog::regions::{GAP_OFFSETS_MIN, Mode};
+use millpond_partition::{NodeError, Partition, Pending, regional::salted};
 use millpond_runtime::{GroupId, Rt, SchedulingClass};
 use millpond_wire::messages::{Code, Failure};
 use std::{rc::Rc, time::Duration};

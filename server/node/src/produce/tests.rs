@@ -1,13 +1,13 @@
 use super::*;
 use crate::{
     documents::Caller,
-    failure::code_of,
     meta::Change,
     startup::tests::{NODE, core},
 };
 use millpond_batch::{Builder, Compression, builder::NO_HEADERS};
 use millpond_log::GroupConfig;
 use millpond_metadata::catalog::{LogDirId, Namespace, TopicSettings};
+use millpond_partition::failure::code_of;
 use millpond_raft::Membership;
 use millpond_runtime::{NodeId, Offset, sim::Sim};
 use millpond_wire::messages::{Code, CreateTopic, DeleteRecords, DeleteTopic};
@@ -133,7 +133,7 @@ fn largest_timestamp_is_that_of_the_records_that_remain() {
         let partition = core.partition(core.locate("t", 0).expect("local").1).expect("open");
         for (before, expected) in [(1, (2, Some(500))), (4, (4, Some(300))), (5, (5, None))] {
             core.trim(trim(topic_id, before)).await.expect("trimmed");
-            let target = crate::partition::OffsetTarget::MaxTimestamp;
+            let target = millpond_partition::OffsetTarget::MaxTimestamp;
             let found = partition.offset_for(target, false, None).await.expect("it leads");
             assert_eq!((found.offset.0, found.time_ms), expected);
         }

@@ -8,10 +8,10 @@ use crate::{
         Core,
         append_queues::{Checked, ForwardedAppend},
     },
-    partition::Partition,
     produce::Outcome,
 };
 use bytes::BytesMut;
+use millpond_partition::Partition;
 use millpond_runtime::{Rt, SchedulingClass, rt::timeout};
 use std::{rc::Rc, time::Duration};
 use tokio::sync::Notify;

@@ -2,14 +2,13 @@
 
 use super::*;
 use crate::{
-    failure::code_of,
     meta::Change,
     offset_lookup::OffsetQuery,
-    partition::OffsetTarget,
     read::{ReadPosition, ReadRequest},
     startup::tests::{NODE, core},
 };
 use millpond_batch::{Builder, Compression, Producer, builder::NO_HEADERS};
+use millpond_partition::{OffsetTarget, failure::code_of};
 use millpond_runtime::sim::Sim;
 use millpond_wire::messages::{Code, CreateTopic};
 use std::num::NonZeroU32;

@@ -1,8 +1,9 @@
 //! The request and the result of a fetch.
 
-use crate::{budget::MemoryPermit, error::NodeError, partition::EpochEnd};
 use bytes::Bytes;
 use millpond_log::Aborted;
+use millpond_partition::{EpochEnd, NodeError};
+use millpond_resources::MemoryPermit;
 use millpond_runtime::Offset;
 use std::num::NonZeroU32;
 

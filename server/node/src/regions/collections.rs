@@ -5,15 +5,14 @@ use super::{
     messages::{Call, Result, caller, unavailable, unpack},
     worker::Worker,
 };
-use crate::{
-    documents::concurrent::try_join_all, partition::regional::Role, shard::merge::merge,
-    shard_requests::begin,
-};
+use crate::documents::concurrent::try_join_all;
 use futures_lite::future::zip;
 use millpond_bson::Document;
 use millpond_metadata::catalog::regions::RegionId;
+use millpond_partition::regional::Role;
 use millpond_runtime::Rt;
 use millpond_shard::{ErrorKind, shipping::Shipped};
+use millpond_shard_engine::merge::merge;
 use millpond_wire::messages::Failure;
 use std::{convert::Infallible, time::Duration};
 
@@ -81,7 +80,12 @@ impl Worker {
                     self.core.record_conflict(&self.role, &policy, id, conflict, refusal).await;
                 recorded.map_err(|failure| ErrorKind::Unavailable(failure.message))
             };
-            let shard = begin(&self.core, self.partition.group, None).await.map_err(unavailable)?;
+            let shard = self
+                .core
+                .shards
+                .begin(&*self.core, self.partition.group)
+                .await
+                .map_err(unavailable)?;
             if !Box::pin(merge(&shard, &self.role, changes, record)).await.map_err(unavailable)? {
                 return Err(unavailable("the home has not decided on a write of a former home"));
             }

@@ -4,7 +4,7 @@
 //! can discard parts of that too. So recording it again, or in several regions, leaves one document.
 
 use super::messages::{Result, caller, unavailable};
-use crate::{core::Core, documents::Written, partition::regional::Role};
+use crate::{core::Core, documents::Written};
 use bytes::Bytes;
 use millpond_batch::{DecompressLimits, Header, Record, records};
 use millpond_bson::{DEPTH_MAX, Document, DocumentBuilder, Timestamp, Value, doc, key};
@@ -12,6 +12,7 @@ use millpond_metadata::{
     catalog::{CONFLICTS, Namespace, regions::Mode},
     security::fingerprint,
 };
+use millpond_partition::regional::Role;
 use millpond_query::{Code, Error};
 use millpond_runtime::Rt;
 use millpond_shard::{

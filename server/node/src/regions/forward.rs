@@ -1,11 +1,12 @@
 //! Brings a client's write to the region, and the node, that accepts it.
 
 use super::messages::{Address, Appended, PartitionCall};
-use crate::{core::Core, error::NodeError, partition::Produced};
+use crate::core::Core;
 use bytes::Bytes;
 use millpond_metadata::catalog::regions::{Mode, RegionId};
+use millpond_partition::{NodeError, Produced};
 use millpond_query::{Code, Error as QueryError};
-use millpond_runtime::Offset;
+use millpond_runtime::{Offset, Rt};
 use millpond_shard::{Error, ErrorKind, Request, Response, ShardId};
 use millpond_wire::messages::{Code as NativeCode, Failure};
 use std::rc::Rc;

@@ -1,12 +1,13 @@
 //! The calls between regions, in the encoding of [`millpond_shard::proto`], and their failures.
 
-use crate::{
-    budget::MemoryPermit, calls::CallClass, documents::Caller, partition::regional::Takeover,
-};
+use crate::documents::Caller;
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, DecompressLimits, check, records};
+use millpond_calls::CallClass;
 use millpond_metadata::catalog::regions::RegionId;
-use millpond_runtime::{Runtime, Offset, Rt};
+use millpond_partition::regional::Takeover;
+use millpond_resources::MemoryPermit;
+use millpond_runtime::{Offset, Rt, Runtime};
 use millpond_shard::{
     Request,
     proto::{self, Field},
@@ -114,7 +115,7 @@ pub(super) struct Beat {
     pub(super) map: Option<Bytes>,
 }
 
-/// The fields of a [`Produced`](crate::partition::Produced).
+/// The fields of a [`Produced`](millpond_partition::Produced).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Appended {
     pub(super) base_offset: Offset,

@@ -9,15 +9,14 @@ use super::{
 };
 use crate::{
     core::{Core, append_queues::Checked},
-    failure::not_owner,
     meta::Change,
-    partition::{Partition, Produced, regional::Role},
 };
 use bytes::Bytes;
 use millpond_metadata::catalog::{
     Namespace,
     regions::{self, RegionId},
 };
+use millpond_partition::{Partition, Produced, failure::not_owner, regional::Role};
 use millpond_runtime::{Rt, rt::timeout};
 use millpond_shard::{ErrorKind, Operation, Request};
 use std::{rc::Rc, time::Duration};

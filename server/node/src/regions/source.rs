@@ -1,19 +1,16 @@
 //! Reads a page of a log for another region. Only committed records leave a region.
 
 use super::messages::{Page, Pull, Reply, Result, pack, unavailable};
-use crate::{
-    core::Core,
-    partition::{Partition, regional::Role},
-    shard::merge,
-    shard_requests::begin,
-};
+use crate::core::Core;
 use bytes::Bytes;
 use futures_lite::future::or;
 use millpond_batch::{DecompressLimits, Header, records};
 use millpond_log::{Aborted, ReadOut};
 use millpond_metadata::catalog::regions::RegionId;
-use millpond_runtime::{Runtime, Offset, Rt, rt::timeout};
+use millpond_partition::{Partition, regional::Role};
+use millpond_runtime::{Offset, Rt, Runtime, rt::timeout};
 use millpond_shard::{proto, record::Change, shipping::Shipped};
+use millpond_shard_engine::merge;
 use std::{rc::Rc, time::Duration};
 use tokio::sync::Notify;
 
@@ -80,7 +77,7 @@ pub(super) async fn read(
 /// earlier homes. Its role already refuses more of that.
 async fn settle(core: &Core, partition: &Partition, role: &Role) -> Result<Offset> {
     if role.is_collection {
-        let shard = begin(core, partition.group, None).await.map_err(unavailable)?;
+        let shard = core.shards.begin(&*core, partition.group).await.map_err(unavailable)?;
         merge::drain(&shard).await.map_err(unavailable)?;
     }
     let (term, end) = (partition.serves()?, partition.state()?.end_offset);

@@ -1,15 +1,12 @@
 //! Reports on the regions as this one sees them: contact, lag and problems.
 
 use super::messages::{Address, PartitionCall, Progress, Result, caller, unavailable};
-use crate::{
-    core::Core,
-    documents::concurrent::try_join_all,
-    partition::{Partition, regional::Role},
-};
+use crate::{core::Core, documents::concurrent::try_join_all};
 use millpond_metadata::catalog::{
     CatalogError,
     regions::{RegionId, RegionMap, Stream},
 };
+use millpond_partition::{Partition, regional::Role};
 use millpond_runtime::{CoreId, Nanos, Offset, Rt, rt::timeout};
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 

@@ -4,12 +4,10 @@ use super::{
     messages::{Address, PartitionCall, Progress, caller, unavailable},
     worker::Worker,
 };
-use crate::{
-    core::Core,
-    partition::{Partition, regional::Role},
-};
+use crate::core::Core;
 use futures_lite::future::or;
 use millpond_metadata::catalog::regions::Mode;
+use millpond_partition::{Partition, regional::Role};
 use millpond_runtime::{CoreId, GroupId, Rt, SchedulingClass, rt::timeout};
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 use tokio::sync::oneshot;

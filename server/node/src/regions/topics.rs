@@ -7,12 +7,12 @@ use super::{
     messages::{Result, unavailable, unpack},
     worker::Worker,
 };
-use crate::partition::CAPACITY_WAIT;
 use bytes::{Bytes, BytesMut};
 use futures_lite::future::zip;
 use millpond_batch::{Builder, Compression, Header, check, strip_producer};
 use millpond_log::DiskUse;
 use millpond_metadata::catalog::regions::{Mode, RegionId};
+use millpond_partition::CAPACITY_WAIT;
 use millpond_runtime::{Offset, Rt};
 
 impl Worker {

@@ -3,17 +3,15 @@
 //! Each call is attempted once. A failure with the code `MaybeDone` may have taken effect.
 
 use super::messages::{Call, Envelope, Reply, Result, unavailable};
-use crate::{
-    budget::MemoryPermit,
-    calls::{CallClass, CallError, Destination, Message},
-    core::Core,
-};
+use crate::core::Core;
 use bytes::Bytes;
+use millpond_calls::{CallClass, CallError, Destination, Message};
 use millpond_coordinator::partition_of;
 use millpond_metadata::{
     catalog::{META, OFFSETS, Partition, regions::RegionId},
     security::fingerprint,
 };
+use millpond_resources::MemoryPermit;
 use millpond_runtime::{NodeId, Rt};
 use millpond_shard::proto;
 use millpond_wire::messages::{Code, Failure};

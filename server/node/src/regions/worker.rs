@@ -4,17 +4,14 @@ use super::{
     messages::{Address, Page, PartitionCall, Pull, Reply, Result, unavailable},
     source::is_visible,
 };
-use crate::{
-    core::Core,
-    documents::concurrent::run_until_true,
-    partition::{
-        Partition,
-        regional::{FormerHome, Role, Takeover},
-    },
-};
+use crate::{core::Core, documents::concurrent::run_until_true};
 use bytes::Bytes;
 use millpond_log::ReadLimits;
 use millpond_metadata::catalog::regions::RegionId;
+use millpond_partition::{
+    Partition,
+    regional::{FormerHome, Role, Takeover},
+};
 use millpond_runtime::{Offset, Rt, Term};
 use std::{cell::RefCell, collections::BTreeSet, ops::Range, rc::Rc, time::Duration};
 

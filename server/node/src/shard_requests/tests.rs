@@ -2,13 +2,13 @@
 
 use crate::{
     Core,
-    cursors::Activity,
     meta::Change,
     startup::tests::{NODE, core},
 };
 use millpond_bson::{Document, doc, key::Direction};
 use millpond_metadata::catalog::{Collection, CollectionChange, Namespace};
 use millpond_query::{Context, Filter};
+use millpond_resources::Activity;
 use millpond_runtime::{GroupId, Rt, SchedulingClass, sim::Sim};
 use millpond_shard::*;
 use std::{rc::Rc, time::Duration};

@@ -6,7 +6,6 @@
 
 use crate::{
     Core, NodeConfig,
-    failure::not_owner,
     meta::Change,
     node_info::{from_wire, to_wire},
     remote::{handshake, hello, read_frame},
@@ -16,6 +15,7 @@ use bytes::BytesMut;
 use millpond_metadata::catalog::{
     DISK_GENERATION_INTERVAL, DiskGeneration, META_GROUP, Node, NodeState,
 };
+use millpond_partition::failure::not_owner;
 use millpond_runtime::{
     Conn, ConnWrite as _, NodeId, Rt, Runtime, SchedulingClass, SocketRead, SocketWrite,
     rt::timeout,

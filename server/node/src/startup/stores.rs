@@ -12,7 +12,7 @@ pub(super) async fn open(
     mut config: StoreConfig,
 ) -> Result<Store, StartFailed> {
     let dir = log_dir.join("store");
-    config.expiry.push(crate::shard::session_expiry());
+    config.expiry.push(millpond_shard_engine::session_expiry());
     let opened = async {
         match Store::open(rt, &dir, config.clone()).await {
             Err(damage) if damage.is_damage() => {

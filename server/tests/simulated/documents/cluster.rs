@@ -14,11 +14,12 @@ use crate::{
 use millpond_batch::{DecompressLimits, records};
 use millpond_bson::{Document, key};
 use millpond_log::{Log, ReadLimits};
-use millpond_node::{Core, NodeConfig, documents::Caller, meta::Change, shard::Contents};
+use millpond_node::{Core, NodeConfig, documents::Caller, meta::Change};
 use millpond_query::index::Index;
 use millpond_raft::Driver;
 use millpond_runtime::{CoreId, GroupId, NodeId, Offset, Rt, SchedulingClass, sim::FaultPlan};
 use millpond_shard::{Wire, entry::Entry, indexes::IndexEntry, record, session::Run};
+use millpond_shard_engine::Contents;
 use millpond_store::StoreConfig;
 use millpond_wire::messages::{AlterTopic, Setting};
 use std::{

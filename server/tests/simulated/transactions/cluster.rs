@@ -21,7 +21,6 @@ use millpond_node::{
     Core, NodeConfig,
     documents::{Caller, CursorOptions, Definition, ProjectionChange, ReadOptions},
     meta::Change,
-    shard::Contents,
 };
 use millpond_query::{index::Index, pipeline::Find};
 use millpond_runtime::{
@@ -29,6 +28,7 @@ use millpond_runtime::{
     sim::{FaultPlan, ScheduleRng},
 };
 use millpond_shard::{ReadConcern, Statement, Write, record};
+use millpond_shard_engine::Contents;
 use millpond_store::StoreConfig;
 use millpond_wire::messages::{AlterTopic, CreateTopic, FetchOffsets, Setting};
 use std::{rc::Rc, time::Duration};

@@ -13,18 +13,17 @@ use super::{
 };
 use crate::{
     core::Core,
-    cursors::{Activity, bytes_of},
     documents::{
         Caller, Documents,
         error::{DocumentError, Result},
         write::Recipient,
     },
-    error::NodeError,
     meta::Change,
-    partition::{OffsetTarget, Partition},
 };
 use millpond_bson::{Document, Value, doc, json, key, value};
+use millpond_partition::{NodeError, OffsetTarget, Partition};
 use millpond_query::{Code, Error};
+use millpond_resources::{Activity, bytes_of};
 use millpond_runtime::{
     Offset, Rt, SchedulingClass,
     rt::{timeout, to_next},

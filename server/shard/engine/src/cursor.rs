@@ -1,0 +1,134 @@
+//! Iterates over the stored documents, or the entries of an index, in several key ranges.
+
+use crate::{
+    failure::{Result, unavailable},
+    index_tree::ENTRIES,
+    storage::Storage,
+};
+use bytes::Bytes;
+use millpond_bson::key::Direction;
+use millpond_query::KeyRange;
+use millpond_runtime::{Rt, Runtime};
+use millpond_shard::{entry::Entry, indexes::IndexEntry};
+use millpond_store::{Incarnation, Row, Scan, Time};
+use std::vec;
+
+/// Limits of a page of the store, which is all that a cursor holds in memory.
+const PAGE_ROWS_MAX: usize = 1024;
+const PAGE_BYTES_MAX: usize = 64 * 1024;
+
+/// A position in the documents of a shard.
+pub(crate) struct Cursor<'a> {
+    storage: &'a Storage,
+    /// The index that is read instead of the documents.
+    index: Option<Incarnation>,
+    direction: Direction,
+    at: Time,
+    /// Rows that the caller is expected to need, and that no page has had yet.
+    rows_expected: usize,
+    /// Rows of a page beyond the expected ones. Pages grow, because most callers stop early.
+    page_rows: usize,
+    /// What remains: the rest of a page, the rest of a range, and further ranges.
+    rows: vec::IntoIter<Row>,
+    scan: Option<Scan>,
+    ranges: vec::IntoIter<KeyRange>,
+}
+
+impl<'a> Cursor<'a> {
+    /// Creates a cursor over ascending, disjoint `ranges` for a caller that expects to need
+    /// `rows_expected` documents.
+    pub(crate) fn new(
+        storage: &'a Storage,
+        mut ranges: Vec<KeyRange>,
+        direction: Direction,
+        at: Time,
+        rows_expected: usize,
+    ) -> Self {
+        ranges.retain(|range| range.start < range.end);
+        if direction == Direction::Descending {
+            ranges.reverse();
+        }
+        Self {
+            storage,
+            index: None,
+            direction,
+            at,
+            rows_expected,
+            page_rows: rows_expected.clamp(1, PAGE_ROWS_MAX),
+            rows: vec::IntoIter::default(),
+            scan: None,
+            ranges: ranges.into_iter(),
+        }
+    }
+
+    /// Makes the ranges those of an index.
+    pub(crate) fn in_index(self, index: Incarnation) -> Self {
+        Self { index: Some(index), ..self }
+    }
+
+    /// Whether it is known, without a read, that no document remains.
+    pub(crate) fn is_finished(&self) -> bool {
+        self.rows.len() == 0 && self.scan.is_none() && self.ranges.len() == 0
+    }
+
+    /// Returns the next key with its version.
+    pub(crate) async fn next(&mut self, rt: &Runtime) -> Result<Option<(Bytes, Entry)>> {
+        let Some((key, value)) = self.next_row(rt).await? else { return Ok(None) };
+        Ok(Some((key, Entry::decode(value).map_err(unavailable)?)))
+    }
+
+    /// Returns the next entry of an index, with its whole key.
+    pub(crate) async fn next_entry(&mut self, rt: &Runtime) -> Result<Option<(Bytes, IndexEntry)>> {
+        let Some((key, value)) = self.next_row(rt).await? else { return Ok(None) };
+        Ok(Some((key.clone(), IndexEntry::decode(key, value).map_err(unavailable)?)))
+    }
+
+    async fn next_row(&mut self, rt: &Runtime) -> Result<Option<(Bytes, Bytes)>> {
+        while !self.is_finished() {
+            rt.yield_if_needed().await;
+            if let Some(row) = self.rows.next() {
+                return Ok(Some((row.key, row.value)));
+            } else if let Some(scan) = self.scan.take() {
+                self.read_page(scan).await?;
+            } else if let Some(range) = self.ranges.next() {
+                let (Some(key), None) = (range.as_point(), self.index) else {
+                    self.scan = Some(self.scan_of(range));
+                    continue;
+                };
+                if let Some(value) = self.storage.value(key, self.at).await? {
+                    return Ok(Some((range.start.into(), value)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn scan_of(&self, range: KeyRange) -> Scan {
+        let direction = match self.direction {
+            Direction::Ascending => millpond_store::Direction::Forward,
+            Direction::Descending => millpond_store::Direction::Reverse,
+        };
+        let documents = self.storage.documents_in(range);
+        let scan = Scan { direction, at: self.at, bytes_max: PAGE_BYTES_MAX, ..documents };
+        match self.index {
+            Some(incarnation) => Scan { incarnation, tree: ENTRIES, ..scan },
+            None => scan,
+        }
+    }
+
+    async fn read_page(&mut self, mut scan: Scan) -> Result<()> {
+        scan.rows_max = match self.rows_expected {
+            0 => self.page_rows,
+            expected => expected.min(PAGE_ROWS_MAX),
+        };
+        self.page_rows = (4 * self.page_rows).min(PAGE_ROWS_MAX);
+        let page = self.storage.page(&scan).await?;
+        self.rows_expected = self.rows_expected.saturating_sub(page.rows.len());
+        self.rows = page.rows.into_iter();
+        if let Some(key) = page.resume {
+            scan.resume_after(key);
+            self.scan = Some(scan);
+        }
+        Ok(())
+    }
+}

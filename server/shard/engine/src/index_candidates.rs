@@ -1,0 +1,95 @@
+//! Finds the documents that a filtered write may change, through indexes.
+//!
+//! The search sees the staged keys and the stored ones of one moment. Keys that the write itself
+//! adds are later, so it never meets a document that it has moved ahead of its own position.
+//! A transaction searches its snapshot in this way, also by `_id`.
+
+use crate::{execution::Execution, failure::Result, reader::Reader};
+use bytes::Bytes;
+use millpond_query::plan::Access;
+use millpond_resources::{Activity, Charge, SeenIds};
+use millpond_runtime::{Offset, Rt};
+use millpond_shard::entry::Entry;
+
+/// Rows of the first page that a search reads.
+const ROWS_EXPECTED: usize = 16;
+/// Memory of the ids that counts as part of the request.
+const UNCHARGED_BYTES_MAX: usize = 16 << 10;
+
+/// A search that returns the documents with staged keys first, then those of the indexes.
+pub(crate) struct IndexCandidates<'a> {
+    shard: &'a Execution<'a>,
+    staged: Vec<Bytes>,
+    /// The unfinished scans; the next is the last.
+    readers: Vec<Reader<'a>>,
+    /// The offset of the first record that the scans do not see.
+    end: Offset,
+    is_sorted: bool,
+    repeats: bool,
+    seen: SeenIds,
+    memory: Charge,
+}
+
+impl<'a> IndexCandidates<'a> {
+    pub(crate) async fn new(shard: &'a Execution<'a>, access: Access) -> Result<Self> {
+        let (state, mut staged) = (shard.replica.storage().state(), Vec::new());
+        let snapshot = shard.membership.get().map(|membership| membership.view.time);
+        shard.leader.pending(|pending| {
+            for leg in access.legs.iter().filter(|_| snapshot.is_none()) {
+                for range in &leg.ranges {
+                    match leg.index {
+                        Some(index) => staged.extend(pending.ids_in(index, range).cloned()),
+                        None => staged.extend(pending.keys(range).cloned()),
+                    }
+                }
+            }
+        })?;
+        let (mut seen, mut readers) = (SeenIds::default(), Vec::new());
+        staged.retain(|id| seen.insert(id));
+        staged.reverse();
+        for leg in access.legs.into_iter().rev() {
+            let time = snapshot.unwrap_or(state.time);
+            let reader = Reader::open(shard, leg, access.direction, time, ROWS_EXPECTED);
+            readers.push(reader.await?);
+        }
+        let (is_sorted, repeats) = (access.is_sorted, access.repeats);
+        let memory = shard.host.query_memory();
+        Ok(Self { shard, staged, readers, end: state.end, is_sorted, repeats, seen, memory })
+    }
+
+    /// Returns the key of the next document, with its visible version unless it is deleted.
+    pub(crate) async fn next_key(&mut self) -> Result<Option<(Bytes, Option<Entry>)>> {
+        let Some(id) = self.next_id().await? else { return Ok(None) };
+        let version = self.shard.visible(&id).await?;
+        Ok(Some((id, version)))
+    }
+
+    /// Whether all further documents come after this version, which was returned last, in the order
+    /// of the statement's sort.
+    pub(crate) fn is_in_order(&self, version: &Entry) -> bool {
+        self.is_sorted && version.offset < self.end
+    }
+
+    async fn next_id(&mut self) -> Result<Option<Bytes>> {
+        if let Some(id) = self.staged.pop() {
+            self.shard.rt().yield_if_needed().await;
+            return Ok(Some(id));
+        }
+        while let Some(reader) = self.readers.last_mut() {
+            match reader.next().await? {
+                None => drop(self.readers.pop()),
+                Some(found) if self.seen.contains(&found.id) => {}
+                Some(found) => {
+                    if self.repeats
+                        && self.seen.insert(&found.id)
+                        && self.seen.memory_bytes() > UNCHARGED_BYTES_MAX
+                    {
+                        self.memory.resize(self.seen.memory_bytes(), Activity::Running)?;
+                    }
+                    return Ok(Some(found.id));
+                }
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,175 @@
+//! Plans, scans and totals, and the time at which each read concern reads.
+//!
+//! The store holds committed records only, and the times at which they were logged increase. So the
+//! state at any time up to that of the last applied record is final, except for the changes of
+//! prepared transactions. A later time must be closed first. [`isolation`] waits for both.
+
+use crate::{
+    capped,
+    execution::Execution,
+    failure::{Result, of_partition},
+    isolation::{self, Scope},
+    nearest,
+    planner::{Choice, Planner},
+    reader::Reader,
+};
+use bytes::Bytes;
+use millpond_bson::key::Direction;
+use millpond_query::{Code, Error, KeyRange, plan::Leg};
+use millpond_resources::evaluator::Movable;
+use millpond_runtime::Rt;
+use millpond_shard::{
+    CommitTime, Order, PlanRequest, Planned, ReadConcern, Response, Scan, Scanned,
+    evaluate::Matcher, planning::Read,
+};
+
+/// Size at which a page ends, whatever the request allows.
+const PAGE_BYTES_MAX: usize = 16 << 20;
+/// Documents and bytes examined at which a page ends.
+const EXAMINED_MAX: u64 = 100_000;
+const EXAMINED_BYTES_MAX: usize = 64 << 20;
+
+/// Chooses the keys that the scans of a query read.
+pub(crate) async fn plan(shard: &Execution<'_>, request: PlanRequest) -> Result<Response> {
+    let (time, seed) = (read_time(shard, request.concern, None).await?, shard.rt().rand());
+    let _snapshot = shard.replica.storage().try_pin(time)?;
+    if let Some(spec) = request.vector_search.clone() {
+        let _snapshot = shard.replica.storage().pin(time)?;
+        if shard.membership.get().is_some() {
+            let message = "$vectorSearch cannot run in a transaction";
+            return Err(Error::new(Code::OPERATION_NOT_SUPPORTED_IN_TRANSACTION, message).into());
+        }
+        let Choice { access, plans } = Box::pin(nearest::plan(shard, &request, spec, time)).await?;
+        return Ok(Response::Planned(Planned { access, time, plans }));
+    }
+    let search_indexes = shard.search_indexes().await?;
+    let (limit, explains) = (request.limit, request.explains);
+    let is_snapshot = matches!(request.concern, ReadConcern::At(_));
+    let planner = Planner { shard, time: Some(time), is_snapshot, limit, explains };
+    let parse = move |effort| Read::parse(&request, search_indexes.clone(), time, seed, effort);
+    let mut read = Movable::new(shard.evaluator.parse(parse).await?);
+    let Choice { access, plans } = planner.choose(&mut read).await?;
+    Ok(Response::Planned(Planned { access, time, plans }))
+}
+
+/// Reads one page. Its documents share buffers, so a caller that keeps only some must copy them.
+pub(crate) async fn scan(shard: &Execution<'_>, mut scan: Scan) -> Result<Response> {
+    let scope = (scan.index.is_none() && scan.order == Order::Keys).then_some(&scan.ranges[..]);
+    let (time, storage) = (read_time(shard, scan.concern, scope).await?, shard.replica.storage());
+    let _snapshot = storage.try_pin(time)?;
+    if scan.order != Order::Keys {
+        let _snapshot = storage.pin(time)?;
+        return Box::pin(capped::scan(shard, &scan, time)).await.map(Response::Scanned);
+    }
+    let mut matcher = None;
+    if let Some(filter) = scan.filter {
+        let seed = shard.rt().rand();
+        let parse = move |effort| Matcher::for_scan(&filter, time, seed, effort);
+        matcher = Some(Movable::new(shard.evaluator.parse(parse).await?));
+    }
+    if let Some(key) = &scan.resume_after {
+        skip_through(&mut scan.ranges, key, scan.direction);
+    }
+    let documents_max = scan.documents_max.max(1) as usize;
+    let bytes_max = (scan.bytes_max as usize).clamp(1, PAGE_BYTES_MAX);
+    // One more row shows whether the scan is finished.
+    let leg = Leg { index: scan.index, ranges: scan.ranges };
+    let mut reader = Reader::open(shard, leg, scan.direction, time, documents_max + 1).await?;
+    let (mut page, mut bytes, mut examined_bytes) = (Scanned { time, ..Scanned::default() }, 0, 0);
+    let skips_rows = matcher.is_some() || !reader.returns_whole_pages();
+    while let Some(mut found) = reader.next().await? {
+        page.keys += u64::from(scan.index.is_some());
+        let entry = match scan.is_covered.then(|| found.copy()).flatten() {
+            Some(copy) => copy,
+            None => {
+                page.examined += 1;
+                reader.fetch(&mut found).await?
+            }
+        };
+        let (document, _memory) = shard.examine(&entry).await?;
+        examined_bytes += entry.bytes;
+        let is_match = match &mut matcher {
+            Some(matcher) => shard.evaluator.apply(matcher, &document, |m, d| m.matches(d)).await?,
+            None => true,
+        };
+        if is_match {
+            bytes += entry.bytes;
+            // Rare matches would each keep a page of the store in memory. The first may, which
+            // saves a point read the copy.
+            let needs_copy = skips_rows && entry.document.is_some() && !page.documents.is_empty();
+            page.documents.push(if needs_copy { document.detach() } else { document });
+        }
+        let is_full = page.documents.len() >= documents_max || bytes >= bytes_max;
+        if is_full
+            || page.examined.max(page.keys) >= EXAMINED_MAX
+            || examined_bytes >= EXAMINED_BYTES_MAX
+        {
+            page.resume_after = (!reader.is_finished()).then(|| Bytes::copy_from_slice(&found.key));
+            break;
+        }
+    }
+    page.resume_after = page.resume_after.or(reader.stopped_at);
+    Ok(Response::Scanned(page))
+}
+
+/// Returns the number and the size of the documents.
+pub(crate) async fn stats(shard: &Execution<'_>, concern: ReadConcern) -> Result<Response> {
+    if matches!(concern, ReadConcern::Snapshot | ReadConcern::At(_)) {
+        let message = "the statistics of a collection cannot be read from a snapshot";
+        return Err(Error::new(Code::INVALID_OPTIONS, message).into());
+    }
+    let time = read_time(shard, concern, None).await?;
+    Ok(Response::Stats(shard.replica.storage().state().totals, time))
+}
+
+/// Removes `key`, and the keys that a scan meets before it, from `ranges`.
+fn skip_through(ranges: &mut Vec<KeyRange>, key: &[u8], direction: Direction) {
+    ranges.retain_mut(|range| {
+        match direction {
+            Direction::Ascending if range.contains(key) => range.start = [key, &[0]].concat(),
+            Direction::Descending if range.contains(key) => range.end = key.to_vec(),
+            Direction::Ascending => return key < &range.start[..],
+            Direction::Descending => return &range.end[..] <= key,
+        }
+        true
+    });
+}
+
+/// Waits until the store satisfies a read concern, and returns the time to read at.
+async fn read_time(
+    shard: &Execution<'_>,
+    concern: ReadConcern,
+    scope: Scope<'_>,
+) -> Result<CommitTime> {
+    shard.resources.count(|counters| counters.reads += 1);
+    let applied = || shard.replica.storage().state().time;
+    match concern {
+        ReadConcern::Committed => {}
+        ReadConcern::After(time) if time <= applied() => {}
+        // A later time is that of another shard, or of a newer leader.
+        ReadConcern::After(_) | ReadConcern::Linearizable => catch_up(shard).await?,
+        ReadConcern::Snapshot => {
+            catch_up(shard).await?;
+            // The commit time of a prepared transaction may be later than this shard's clock.
+            isolation::await_acknowledged(shard, None).await?;
+            let time = shard.now().max(applied());
+            return isolation::settle(shard, time, scope).await.map(|()| time);
+        }
+        ReadConcern::At(time) => return isolation::settle(shard, time, scope).await.map(|()| time),
+    }
+    isolation::await_acknowledged(shard, scope).await?;
+    loop {
+        // The read must not see a part of a transaction that was prepared during that wait.
+        let time = applied();
+        isolation::await_prepared(shard, scope, |_, prepared| prepared <= time).await?;
+        if time == applied() || shard.replica.storage().try_pin(time)?.is_some() {
+            return Ok(time);
+        }
+    }
+}
+
+/// Waits until the store has every change that a client or a consumer may have seen.
+pub(crate) async fn catch_up(shard: &Execution<'_>) -> Result<()> {
+    shard.confirm_leadership().await?;
+    shard.leader.wait_applied(shard.partition.state().map_err(of_partition)?.high_watermark).await
+}
