@@ -8,7 +8,7 @@
 use crate::simulated::{
     conn::{SimConn, SimConnRead, SimConnWrite, SimListener},
     file::{SimBuf, SimFile},
-    rt::SimRt,
+    handle::SimRt,
 };
 use crate::{
     Backend, Conn, ConnRead, ConnWrite, CoreId, Cores, CoresConfig, File, IoBuf, Listener, Nanos,

@@ -76,7 +76,7 @@ impl From<u64> for SimConfig {
 
 /// A simulation. Dropping it drops all tasks.
 pub struct Sim {
-    world: Rc<World>,
+    world: Rc<World<Net>>,
 }
 
 impl fmt::Debug for Sim {

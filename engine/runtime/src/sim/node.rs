@@ -5,8 +5,8 @@ use crate::{
     simulated::{
         disk::{Disk, image::Image},
         faults::DiskFault,
-        net::ip_of,
-        rt::SimRt,
+        handle::SimRt,
+        net::{Net, ip_of},
         world::World,
     },
 };
@@ -23,7 +23,7 @@ use std::{
 /// A simulated machine. Cheap to clone.
 #[derive(Clone)]
 pub struct SimNode {
-    pub(super) world: Rc<World>,
+    pub(super) world: Rc<World<Net>>,
     pub(super) id: NodeId,
 }
 

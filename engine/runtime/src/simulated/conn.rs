@@ -1,10 +1,10 @@
 //! Simulated sockets: the async interface to the network model in `net`.
 
 use super::{
+    handle::SimRt,
     net::{Io, Net, Side, Syn, latency},
-    rt::SimRt,
 };
-use crate::{Conn, ConnRead, ConnWrite, IoError, Listener, Result, Rt};
+use crate::{Conn, ConnRead, ConnWrite, IoError, Listener, Result};
 use bytes::{Bytes, BytesMut};
 use std::{
     future::{pending, poll_fn},
@@ -88,7 +88,7 @@ pub(crate) async fn dial(rt: &SimRt, to: SocketAddr) -> Result<SimConn> {
             }
             Syn::Lost => {
                 rt.world.rng.borrow_mut().count("dial_unanswered");
-                rt.sleep(Duration::from_secs(1 << attempt)).await;
+                rt.timer(Duration::from_secs(1 << attempt)).await;
             }
         }
     }

@@ -7,7 +7,7 @@
 use super::{
     disk::{Disk, Ino},
     faults::DiskOp,
-    rt::SimRt,
+    handle::SimRt,
     world::{Later, Slot},
 };
 use crate::{File, IoBuf, IoError, Result, limits::BLOCK_BYTES, rt::check_aligned};

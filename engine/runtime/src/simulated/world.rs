@@ -10,7 +10,7 @@
 //! restart begins the next. Calls through a handle of an ended incarnation (from a destructor or a
 //! late event) are ignored.
 
-use super::{disk::Disk, net::Net, rng::SimRng, stopped::Stopped};
+use super::{disk::Disk, rng::SimRng, stopped::Stopped};
 use crate::{CoreId, Nanos, NodeId};
 use std::{
     cell::{Cell, RefCell},
@@ -32,17 +32,27 @@ const POLLS_IN_ONE_RUN_MAX: u64 = 50_000_000;
 /// Payload of the panic by which `halt` leaves the poll.
 pub(crate) struct Halting;
 
+/// The model of a network, which the executor informs when a node stops or starts.
+pub(crate) trait Network: Sized {
+    /// Handles a power failure.
+    fn node_lost_power(&mut self, node: NodeId, rng: &mut SimRng);
+    /// Handles the exit of the node's process.
+    fn node_exited(&mut self, world: &World<Self>, node: NodeId);
+    /// Handles the start of the node's next incarnation.
+    fn node_is_back(&mut self, world: &World<Self>, node: NodeId);
+}
+
 /// All state of a simulation. Uses interior mutability because tasks share it.
-pub(crate) struct World {
+pub(crate) struct World<N> {
     pub(crate) seed: u64,
     pub(crate) now: Cell<Nanos>,
     pub(crate) rng: RefCell<SimRng>,
     pub(crate) nodes: RefCell<BTreeMap<NodeId, Node>>,
-    pub(crate) net: RefCell<Net>,
+    pub(crate) net: RefCell<N>,
     trace: Cell<u64>,
     ready: Arc<Mutex<Vec<u64>>>,
     tasks: RefCell<BTreeMap<u64, Task>>,
-    timers: RefCell<BTreeMap<TimerKey, Event>>,
+    timers: RefCell<BTreeMap<TimerKey, Event<N>>>,
     next_id: Cell<u64>,
     failure: RefCell<Option<Stopped>>,
 }
@@ -50,9 +60,11 @@ pub(crate) struct World {
 /// Ordering key of a timer: deadline, random tie-breaker, timer id.
 pub(crate) type TimerKey = (Nanos, u32, u64);
 
-pub(crate) enum Event {
+type Call<N> = Box<dyn FnOnce(&World<N>)>;
+
+pub(crate) enum Event<N> {
     Wake(Waker),
-    Call(Box<dyn FnOnce(&World)>),
+    Call(Call<N>),
 }
 
 /// One machine.
@@ -134,8 +146,8 @@ pub(crate) enum Step {
     Idle(Option<Nanos>),
 }
 
-impl World {
-    pub(crate) fn new(seed: u64, rng: SimRng, net: Net) -> Self {
+impl<N: Network> World<N> {
+    pub(crate) fn new(seed: u64, rng: SimRng, net: N) -> Self {
         Self {
             seed,
             now: Cell::new(0),
@@ -172,14 +184,14 @@ impl World {
     // Time.
 
     /// Schedules `event` after `delay`.
-    pub(crate) fn after(&self, delay: Nanos, event: Event) -> TimerKey {
+    pub(crate) fn after(&self, delay: Nanos, event: Event<N>) -> TimerKey {
         let tie = self.rng.borrow_mut().bits() as u32;
         let key = (self.now.get().saturating_add(delay), tie, self.id());
         self.timers.borrow_mut().insert(key, event);
         key
     }
 
-    pub(crate) fn call_after(&self, delay: Nanos, call: impl FnOnce(&World) + 'static) {
+    pub(crate) fn call_after(&self, delay: Nanos, call: impl FnOnce(&Self) + 'static) {
         self.after(delay, Event::Call(Box::new(call)));
     }
 

@@ -16,7 +16,7 @@ pub(crate) use stream::latency;
 
 use super::{
     rng::SimRng,
-    world::{State, World},
+    world::{Network, State},
 };
 use crate::{CoreId, Nanos, NodeId};
 use bytes::Bytes;
@@ -32,6 +32,8 @@ const RETRANSMIT_NS: Nanos = 900_000_000_000;
 
 /// Maximum accept backlog. Further SYNs are dropped.
 const BACKLOG_MAX: usize = 128;
+
+type World = super::world::World<Net>;
 
 /// All streams, listeners and links.
 #[derive(Debug, Default)]
@@ -333,12 +335,12 @@ impl Net {
             }
         }
     }
+}
 
-    // Nodes.
-
+impl Network for Net {
     /// Handles a power failure: a suffix of the node's in-flight data may be lost, and no FIN or
     /// RST is sent.
-    pub(crate) fn node_lost_power(&mut self, node: NodeId, rng: &mut SimRng) {
+    fn node_lost_power(&mut self, node: NodeId, rng: &mut SimRng) {
         self.listeners.retain(|_, listener| listener.node != node);
         for end in self.conns.values_mut().flatten().filter(|end| end.node == node) {
             let kept = rng.index(end.wire.len() + 1);
@@ -349,7 +351,7 @@ impl Net {
     }
 
     /// Handles a process exit: the OS closes its sockets.
-    pub(crate) fn node_exited(&mut self, world: &World, node: NodeId) {
+    fn node_exited(&mut self, world: &World, node: NodeId) {
         let listeners: Vec<u64> = self
             .listeners
             .iter()
@@ -372,7 +374,7 @@ impl Net {
     }
 
     /// Resumes delivery to a restarted node, which no longer knows its old connections.
-    pub(crate) fn node_is_back(&mut self, world: &World, node: NodeId) {
+    fn node_is_back(&mut self, world: &World, node: NodeId) {
         for (conn, ends) in &mut self.conns {
             for side in [0, 1] {
                 if ends[1 - side].node == node {

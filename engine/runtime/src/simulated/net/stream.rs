@@ -1,12 +1,9 @@
 //! Byte streams: sending, arriving, receiving, closing.
 
-use super::{End, Io, Item, Net, RETRANSMIT_NS, Side};
+use super::{End, Io, Item, Net, RETRANSMIT_NS, Side, World};
 use crate::{
     Nanos, NodeId,
-    simulated::{
-        rng::SimRng,
-        world::{State, World},
-    },
+    simulated::{rng::SimRng, world::State},
 };
 use bytes::{Bytes, BytesMut};
 use std::{
