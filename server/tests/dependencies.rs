@@ -201,7 +201,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
 ];
 
 /// Returns the workspace crates from Cargo's metadata.
-fn workspace_crates() -> Vec<Package> {
+pub(crate) fn workspace_crates() -> Vec<Package> {
     let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml");
     let metadata = MetadataCommand::new()
         .manifest_path(manifest)

@@ -1,29 +1,15 @@
-//! Checks that sibling modules do not import each other, directly or through other siblings.
+//! Checks that sibling modules do not import each other, directly or through other siblings, at any
+//! depth and in every crate of the workspace.
 //!
 //! A module counts together with its descendants. A parent and its child may use each other. A name
 //! that a parent imports or re-exports counts for the module that defines it. Tests are ignored.
 
+use crate::dependencies::workspace_crates;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::Path,
 };
-
-const CRATES: &[&str] = &[
-    "engine/bson",
-    "engine/query",
-    "engine/store",
-    "server/shard",
-    "server/mongo",
-    "log",
-    "raft",
-    "client",
-    "server/kafka",
-    "server/metadata",
-    "server/coordinator",
-    "server/node",
-    "server/frontend",
-];
 
 /// The segments of a path; empty for the crate root.
 type ItemPath = Vec<String>;
@@ -118,11 +104,12 @@ fn cyclic_imports(modules: &Modules) -> Vec<String> {
 
 #[test]
 fn sibling_modules_have_no_import_cycle() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut found = Vec::new();
-    for name in CRATES {
-        let mut modules = Modules::new();
-        read_modules(&root.join(name).join("src"), &[], &mut modules);
+    for krate in workspace_crates() {
+        // The programs of a crate are single files, or share the directory of its library.
+        let Some(library) = krate.targets.iter().find(|target| target.is_lib()) else { continue };
+        let (name, mut modules) = (&krate.name, Modules::new());
+        read_modules(library.src_path.parent().unwrap().as_std_path(), &[], &mut modules);
         found.extend(cyclic_imports(&modules).iter().map(|edge| format!("{name}: {edge}")));
     }
     assert!(found.is_empty(), "imports that form a cycle:\n{}", found.join("\n"));
@@ -137,4 +124,18 @@ fn cycle_through_a_reexport_is_found() {
         (vec!["c".into()], paths("use crate::{A, Root};")),
     ]);
     assert_eq!(cyclic_imports(&modules), [r#"a -> b {"B", "C"}"#, r#"b -> a {"A"}"#]);
+}
+
+#[test]
+fn cycle_between_nested_modules_is_found() {
+    let module =
+        |path: &str, source| (path.split("::").map(str::to_owned).collect(), paths(source));
+    let modules = Modules::from([
+        (vec![], paths("")),
+        module("a", "pub use b::B;"),
+        module("a::b", "use super::c::d::D;"),
+        module("a::c", ""),
+        module("a::c::d", "use crate::a::B;"),
+    ]);
+    assert_eq!(cyclic_imports(&modules), [r#"a::b -> a::c {"D"}"#, r#"a::c -> a::b {"B"}"#]);
 }
