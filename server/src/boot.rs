@@ -22,8 +22,9 @@
 use millpond_frontend::{Frontend, Listeners};
 use millpond_metadata::catalog::DiskGeneration;
 use millpond_node::{
-    Core, NodeConfig, Shared, Stage,
+    Core, NodeConfig, Shared, Stage, clock_sync,
     mesh::Call,
+    reconcile,
     shared::{Identity, StartFailed},
     startup::{disk_generation, identity, join, load_catalog, open_log_dirs, rejoin, report},
 };
@@ -94,7 +95,7 @@ pub async fn serve(started: &Started) -> Result<(), StartFailed> {
     core.shared.reached(|stage| *stage == Stage::Stopping).await;
     // Persist groups before transferring leadership, and again after the last request.
     core.write_groups(WRITE_WITHIN).await;
-    core.drain_leaderships(LEAVE_WITHIN).await;
+    reconcile::drain_leaderships(core, LEAVE_WITHIN).await;
     core.begin_stop();
     if !frontend.drain(DRAIN_WITHIN).await {
         tracing::warn!(
@@ -136,7 +137,7 @@ pub async fn begin(rt: Runtime, start: Start) -> Result<Option<Started>, StartFa
         };
         let time_ms = |saved_ms: Option<i64>| {
             let saved_ms = saved_ms.filter(|_| !config.trust_clock);
-            Some(millpond_node::clock_sync::trusted_at_start(saved_ms, rt.wall_ms()))
+            Some(clock_sync::trusted_at_start(saved_ms, rt.wall_ms()))
         };
         let counted = disk_generation::increment(&rt, &config.data, time_ms).await?;
         trusted_ms = counted.time_ms.unwrap_or(trusted_ms);
@@ -171,9 +172,9 @@ pub async fn begin(rt: Runtime, start: Start) -> Result<Option<Started>, StartFa
     let Some((frontend, ports)) = open_listeners(&core).await? else {
         return close(&core).await.map(|()| None);
     };
-    core.spawn_reconciler();
+    reconcile::start(&core);
     if core.id() == CoreId(0) {
-        core.compare_clocks(trusted_ms);
+        clock_sync::start(&core, trusted_ms);
     }
     millpond_node::verification::start(&core);
     report::start(&core, busy);

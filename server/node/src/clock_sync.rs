@@ -77,84 +77,77 @@ fn single_node_time(
     wall_ms
 }
 
-impl Core {
-    /// Spawns the task on core 0 that periodically compares node clocks and publishes the result to
-    /// all cores. `trusted_ms` is the result of [`trusted_at_start`].
-    pub fn compare_clocks(self: &Rc<Self>, trusted_ms: i64) {
-        let core = Rc::clone(self);
-        self.rt.spawn("compare clocks", SchedulingClass::Background, async move {
-            let (mut adopt_at, mut was_wrong) = (None, false);
-            let (began, mut is_doubted) = (core.rt.mono(), true);
-            while !core.lifecycle.is_stopping() {
-                let running = Duration::from_nanos(core.rt.mono() - began);
-                let pause_ms =
-                    core.rt.wall_ms().saturating_sub(trusted_ms) - running.as_millis() as i64;
-                is_doubted &=
-                    core.peers.is_empty() && pause_ms > PAUSE_MS_MAX && running < JUMP_GRACE;
-                if is_doubted && core.clock.cluster_ms().is_none() {
-                    tracing::warn!(
-                        hours = pause_ms / 3_600_000,
-                        "the system clock is far ahead of the last run, so nothing expires for an \
-                         hour: correct the clock, or restart with --trust-clock if it is right"
-                    );
-                }
-                core.compare_once(&mut adopt_at, is_doubted).await;
-                let error_ms = core.clock.error_ms();
-                let is_wrong = error_ms > SKEW_MS_MAX as u64;
-                if is_wrong && !was_wrong {
-                    tracing::warn!(
-                        seconds = error_ms / 1000,
-                        "the system clock has jumped, or differs from those of the other nodes: \
-                         is time synchronisation running?"
-                    );
-                }
-                was_wrong = is_wrong;
-                let is_known = core.clock.cluster_ms().is_some();
-                core.rt.sleep(if is_known { COMPARE_INTERVAL } else { FIRST_INTERVAL }).await;
+/// Spawns the task on core 0 that periodically compares node clocks and publishes the result to
+/// all cores. `trusted_ms` is the result of [`trusted_at_start`].
+pub fn start(core: &Rc<Core>, trusted_ms: i64) {
+    let (rt, core) = (&core.rt, Rc::clone(core));
+    rt.spawn("compare clocks", SchedulingClass::Background, async move {
+        let (mut adopt_at, mut was_wrong) = (None, false);
+        let (began, mut is_doubted) = (core.rt.mono(), true);
+        while !core.lifecycle.is_stopping() {
+            let running = Duration::from_nanos(core.rt.mono() - began);
+            let pause_ms =
+                core.rt.wall_ms().saturating_sub(trusted_ms) - running.as_millis() as i64;
+            is_doubted &= core.peers.is_empty() && pause_ms > PAUSE_MS_MAX && running < JUMP_GRACE;
+            if is_doubted && core.clock.cluster_ms().is_none() {
+                tracing::warn!(
+                    hours = pause_ms / 3_600_000,
+                    "the system clock is far ahead of the last run, so nothing expires for an \
+                     hour: correct the clock, or restart with --trust-clock if it is right"
+                );
             }
-        });
-    }
-
-    async fn compare_once(self: &Rc<Self>, adopt_at: &mut Option<Nanos>, is_doubted: bool) {
-        let others = self.peers.ids();
-        let now_ms = if others.is_empty() {
-            single_node_time(self.rt.wall_ms(), self.clock.cluster_ms(), self.rt.mono(), adopt_at)
-        } else {
-            // The wall clock may jump during the exchange, so times are compared as offsets from
-            // the monotonic clock.
-            let mono_ms = || (self.rt.mono() / 1_000_000) as i64;
-            let mut there = Vec::with_capacity(others.len());
-            for node in &others {
-                let sent_ms = mono_ms();
-                let response = timeout(
-                    &self.rt,
-                    PING_TIMEOUT,
-                    self.peers.call::<Pong>(*node, Kind::Ping, &Ping {}),
-                )
-                .await;
-                // Older versions do not report their clock.
-                if let Some(wall_ms) = response
-                    .ok()
-                    .and_then(Result::ok)
-                    .map(|pong| pong.wall_ms)
-                    .filter(|ms| *ms != 0)
-                {
-                    there.push(wall_ms - (sent_ms + mono_ms()) / 2);
-                }
+            compare_once(&core, &mut adopt_at, is_doubted).await;
+            let error_ms = core.clock.error_ms();
+            let is_wrong = error_ms > SKEW_MS_MAX as u64;
+            if is_wrong && !was_wrong {
+                tracing::warn!(
+                    seconds = error_ms / 1000,
+                    "the system clock has jumped, or differs from those of the other nodes: \
+                     is time synchronisation running?"
+                );
             }
-            let here = self.rt.wall_ms() - mono_ms();
-            let known = self.clock.cluster_ms().map(|cluster_ms| cluster_ms - mono_ms() - here);
-            let ahead = there.into_iter().map(|there| there - here).collect();
-            let Some(median) = median_ahead(ahead, others.len(), known) else { return };
-            here + median + mono_ms()
-        };
-        let at = self.rt.mono();
-        for core in self.core_ids() {
-            // Ignore cores that have stopped.
-            let _ = self
-                .at(core, move |core| async move { core.clock.set(now_ms, at, is_doubted) })
-                .await;
+            was_wrong = is_wrong;
+            let is_known = core.clock.cluster_ms().is_some();
+            core.rt.sleep(if is_known { COMPARE_INTERVAL } else { FIRST_INTERVAL }).await;
         }
+    });
+}
+
+async fn compare_once(core: &Rc<Core>, adopt_at: &mut Option<Nanos>, is_doubted: bool) {
+    let others = core.peers.ids();
+    let now_ms = if others.is_empty() {
+        single_node_time(core.rt.wall_ms(), core.clock.cluster_ms(), core.rt.mono(), adopt_at)
+    } else {
+        // The wall clock may jump during the exchange, so times are compared as offsets from
+        // the monotonic clock.
+        let mono_ms = || (core.rt.mono() / 1_000_000) as i64;
+        let mut there = Vec::with_capacity(others.len());
+        for node in &others {
+            let sent_ms = mono_ms();
+            let response = timeout(
+                &core.rt,
+                PING_TIMEOUT,
+                core.peers.call::<Pong>(*node, Kind::Ping, &Ping {}),
+            )
+            .await;
+            // Older versions do not report their clock.
+            if let Some(wall_ms) =
+                response.ok().and_then(Result::ok).map(|pong| pong.wall_ms).filter(|ms| *ms != 0)
+            {
+                there.push(wall_ms - (sent_ms + mono_ms()) / 2);
+            }
+        }
+        let here = core.rt.wall_ms() - mono_ms();
+        let known = core.clock.cluster_ms().map(|cluster_ms| cluster_ms - mono_ms() - here);
+        let ahead = there.into_iter().map(|there| there - here).collect();
+        let Some(median) = median_ahead(ahead, others.len(), known) else { return };
+        here + median + mono_ms()
+    };
+    let at = core.rt.mono();
+    for id in core.core_ids() {
+        // Ignore cores that have stopped.
+        let _ =
+            core.at(id, move |core| async move { core.clock.set(now_ms, at, is_doubted) }).await;
     }
 }
 

@@ -1,6 +1,11 @@
 //! Cluster health: per-node replica reports and their aggregation.
 
-use crate::{Core, disk::fuller, node_info::to_wire, reconcile::intended_voters};
+use crate::{
+    Core,
+    disk::fuller,
+    node_info::to_wire,
+    reconcile::{intended_voters, leads_with_others},
+};
 use millpond_metadata::catalog::{META, META_GROUP, Partition};
 use millpond_partition::LAG_ENTRIES_MAX;
 use millpond_runtime::{GroupId, NodeId, Rt, rt::timeout};
@@ -51,7 +56,7 @@ impl Core {
         // Cores without a log directory have no disk.
         let disk = if self.log_dirs.is_empty() { None } else { Some(self.disk_space().await) };
         let mut report = NodeReportReply {
-            leads_with_others: self.leads_with_others(),
+            leads_with_others: leads_with_others(self),
             disk,
             ..NodeReportReply::default()
         };

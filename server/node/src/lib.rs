@@ -14,7 +14,7 @@
 //! - consumer groups and transactions: [`groups`], [`producer_ids`]
 //! - replication between clusters: [`regions`]
 //! - metadata: [`meta`] changes the catalog, [`apply_metadata`] applies committed changes
-//! - background work: [`reconcile`], [`rebuild`], [`start_offsets`], [`leader_updates`],
+//! - background work: [`reconcile`], [`start_offsets`], [`leader_updates`],
 //!   [`clock_sync`], [`serve_calls`], [`verification`]
 //! - administration: [`startup`], [`health`], [`disk`], [`replica_stats`]
 //!
@@ -50,8 +50,7 @@ pub mod partition_info;
 pub mod produce;
 mod producer_ids;
 pub mod read;
-mod rebuild;
-mod reconcile;
+pub mod reconcile;
 pub mod regions;
 pub mod remote;
 mod replica_stats;

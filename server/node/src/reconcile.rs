@@ -9,11 +9,15 @@
 //! A replica whose store is building is neither promoted nor made leader. If it leads, because no
 //! other replica could, it transfers leadership as soon as one can.
 
+mod rebuild;
+mod report;
+
 use crate::{Core, core::reconcile_queue::ReconcileQueue, meta::Change};
 use millpond_metadata::catalog::{META_GROUP, NodeState, Partition, Replica, Replicas};
 use millpond_raft::{Driver, RaftId, Status, change::Change as MemberChange};
 use millpond_runtime::{CoreId, GroupId, NodeId, Rt, SchedulingClass, rt::to_next};
-use millpond_wire::messages::{Done, Kind, Moved, MovedGroup, ReplicaInfo};
+use rebuild::rebuild_broken_replicas;
+use report::report_to_meta_leader;
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
 /// Interval between reconciliation ticks.
@@ -50,272 +54,217 @@ enum Step {
     Done,
 }
 
-impl Core {
-    /// Spawns the task that reconciles the groups led by this core until the node stops.
-    pub fn spawn_reconciler(self: &Rc<Self>) {
-        let core = Rc::clone(self);
-        self.rt.spawn("reconcile", SchedulingClass::Serve, async move {
-            for tick in 1_u64.. {
-                let is_alone = core.has_always_been_alone();
-                core.rt.sleep(if is_alone { to_next(&core.rt, TICK_ALONE) } else { TICK }).await;
-                if core.lifecycle.is_stopping() {
-                    return;
-                }
-                if core.has_always_been_alone() {
-                    continue;
-                }
-                core.reconcile_groups(tick).await;
-                if tick.is_multiple_of(HEAL_EVERY) {
-                    core.rebuild_broken_replicas().await;
-                }
-                if core.id() == CoreId(0) && tick.is_multiple_of(HEAL_EVERY) {
-                    core.heal().await;
-                }
+/// Spawns the task that reconciles the groups led by this core until the node stops.
+pub fn start(core: &Rc<Core>) {
+    let (rt, core) = (&core.rt, Rc::clone(core));
+    rt.spawn("reconcile", SchedulingClass::Serve, async move {
+        for tick in 1_u64.. {
+            let is_alone = has_always_been_alone(&core);
+            core.rt.sleep(if is_alone { to_next(&core.rt, TICK_ALONE) } else { TICK }).await;
+            if core.lifecycle.is_stopping() {
+                return;
             }
-        });
-    }
-
-    fn has_always_been_alone(&self) -> bool {
-        self.peers.is_empty() && !self.catalog.borrow().was_ever_multi_node()
-    }
-
-    /// Repairs the target replica assignments if this node leads the meta group.
-    async fn heal(self: &Rc<Self>) {
-        if self
-            .partition(META_GROUP)
-            .is_none_or(|meta| meta.serves().is_err() || !meta.is_replica())
-        {
-            return;
-        }
-        let (stable, needed) = {
-            let catalog = self.catalog.borrow();
-            let all = |p: &Partition| p.replicas.as_ref().is_none_or(|r| r.is_converged());
-            (
-                catalog.has_invalid_targets()
-                    || catalog.topics().flat_map(|t| &t.partitions).all(all),
-                catalog.plan_heal().changes(),
-            )
-        };
-        if stable
-            && needed
-            && let Err(failure) = self.change(Change::Heal).await
-        {
-            tracing::debug!(failure = failure.message, "replicas cannot be placed for the moment");
-        }
-    }
-
-    async fn reconcile_groups(self: &Rc<Self>, tick: u64) {
-        let (mut moved, mut changing, mut transfers) = (Vec::new(), 0, 0);
-        let groups = self.groups_to_reconcile(tick);
-        self.propagate_start_offsets(&groups);
-        for group in groups {
-            let Some((driver, replicas)) = self.replica_assignment(group) else { continue };
-            let Some(status) = driver.status(group) else { continue };
-            let this_node = NodeId(self.identity.node_id);
-            if status.leader.is_none()
-                && status.term.0 == 0
-                && replicas.wanted.first().is_some_and(|first| first.node == this_node.0)
-            {
-                // The group has never had a leader and this node is the preferred one.
-                driver.campaign(group);
-                self.reconcile_queue.push(group);
+            if has_always_been_alone(&core) {
                 continue;
             }
-            if !status.serves {
-                if status.leads {
-                    self.reconcile_queue.push(group);
-                }
-                continue;
+            reconcile_groups(&core, tick).await;
+            if tick.is_multiple_of(HEAL_EVERY) {
+                rebuild_broken_replicas(&core).await;
             }
-            if driver.is_transferring(group)
-                || ((self.is_draining() || driver.is_building(group))
-                    && transfers < TRANSFERS_MAX
-                    && self.transfer_leadership(&driver, group, &replicas, &status))
-            {
-                transfers += 1;
-                self.reconcile_queue.push(group);
-                continue;
+            if core.id() == CoreId(0) && tick.is_multiple_of(HEAL_EVERY) {
+                heal(&core).await;
             }
-            let leaving =
-                if group == META_GROUP { self.catalog.leaving_nodes() } else { BTreeSet::new() };
-            let next = step(&driver, group, &replicas, &leaving, &status, &self.reconcile_queue);
-            match next {
-                Step::Change(mut changes) => {
-                    self.reconcile_queue.push(group);
-                    let unseats_leader =
-                        [MemberChange::Remove(status.me), demote(status.me, this_node)];
-                    if changes.iter().any(|change| unseats_leader.contains(change)) {
-                        if self.transfer_leadership(&driver, group, &replicas, &status) {
-                            continue;
-                        }
-                        changes.retain(|change| !unseats_leader.contains(change));
-                    }
-                    if changing >= CHANGES_MAX {
-                        continue;
-                    }
-                    changing += 1;
-                    if !changes.is_empty() {
-                        tracing::debug!(
-                            group = group.0,
-                            term = status.term.0,
-                            ?changes,
-                            "proposing membership change"
-                        );
-                        // Another change may be under way.
-                        let _ = driver.change(group, &changes);
-                    }
-                }
-                Step::Done if group != META_GROUP && !replicas.is_converged() => {
-                    self.reconcile_queue.push(group);
-                    moved.push((group, replicas.wanted.clone()));
-                }
-                Step::Done if transfers < TRANSFERS_MAX && is_due(group, tick) => {
-                    transfers +=
-                        usize::from(self.transfer_to_preferred(&driver, group, &replicas, &status));
-                }
-                _ => {}
-            }
-            self.rt.yield_if_needed().await;
         }
-        self.reconcile_queue.end_tick();
-        if !moved.is_empty() {
-            self.report_to_meta_leader(Change::Moved(moved), "replicas that have moved").await;
-        }
-    }
+    });
+}
 
-    /// Returns the queued groups plus a rotating subset of the others, so that each is checked
-    /// every few seconds.
-    fn groups_to_reconcile(&self, tick: u64) -> Vec<GroupId> {
-        let mut groups = self.reconcile_queue.take();
-        let draining = self.is_draining();
-        groups.extend(self.partitions.groups_where(|group| draining || is_due(*group, tick)));
-        groups.into_iter().collect()
-    }
+fn has_always_been_alone(core: &Core) -> bool {
+    core.peers.is_empty() && !core.catalog.borrow().was_ever_multi_node()
+}
 
-    /// Whether this node should transfer away every leadership it can.
-    fn is_draining(&self) -> bool {
-        self.lifecycle.is_draining()
-            || self.catalog.node_state(self.identity.node_id) != Some(NodeState::In)
+/// Repairs the target replica assignments if this node leads the meta group.
+async fn heal(core: &Rc<Core>) {
+    if core.partition(META_GROUP).is_none_or(|meta| meta.serves().is_err() || !meta.is_replica()) {
+        return;
     }
-
-    /// Whether a replica is an eligible target for a leadership transfer.
-    fn may_lead(&self, driver: &Driver, group: GroupId, replica: &Replica) -> bool {
-        replica.node != self.identity.node_id
-            && driver.is_peer_alive(NodeId(replica.node))
-            && self.catalog.node_state(replica.node) == Some(NodeState::In)
-            && driver
-                .members(group)
-                .is_some_and(|members| members.conf.voters.contains(&replica.id))
-    }
-
-    /// Starts a leadership transfer to the preferred leader. Returns whether it started.
-    fn transfer_to_preferred(
-        &self,
-        driver: &Driver,
-        group: GroupId,
-        replicas: &Replicas,
-        status: &Status,
-    ) -> bool {
-        let Some(first) =
-            replicas.wanted.first().filter(|first| self.may_lead(driver, group, first))
-        else {
-            return false;
-        };
-        transfer(driver, group, first, status)
-    }
-
-    /// Starts a leadership transfer to the most up-to-date remaining replica, spreading ties.
-    /// Returns whether it started.
-    fn transfer_leadership(
-        &self,
-        driver: &Driver,
-        group: GroupId,
-        replicas: &Replicas,
-        status: &Status,
-    ) -> bool {
-        let Some(matched) = driver.matched(group) else { return false };
-        let mut others: Vec<&Replica> =
-            replicas.wanted.iter().filter(|r| self.may_lead(driver, group, r)).collect();
-        others.sort_by_key(|r| {
-            std::cmp::Reverse((
-                matched.get(&r.id).copied(),
-                (group.0 + r.node) % replicas.wanted.len() as u64,
-            ))
-        });
-        others.into_iter().any(|to| transfer(driver, group, to, status))
-    }
-
-    /// Transfers this core's leaderships at shutdown, for at most `wait`, so that followers need no
-    /// election timeout.
-    pub async fn drain_leaderships(self: &Rc<Self>, wait: Duration) {
-        if self.peers.is_empty() {
-            return;
-        }
-        self.lifecycle.begin_drain();
-        let until = self.rt.mono() + wait.as_nanos() as u64;
-        while self.leads_with_others() > 0 && self.rt.mono() < until {
-            self.reconcile_groups(0).await;
-            self.rt.sleep(DRAIN_POLL).await;
-        }
-    }
-
-    /// Reports completed moves or broken replicas to the leader of the meta group. Callers repeat
-    /// the report until the catalog reflects it.
-    pub(crate) async fn report_to_meta_leader(self: &Rc<Self>, change: Change, what: &str) {
-        let (groups, message) = match &change {
-            Change::Moved(groups) => (
-                groups.len(),
-                Moved {
-                    groups: groups.iter().map(|(group, all)| moved_group(*group, all)).collect(),
-                    ..Moved::default()
-                },
-            ),
-            Change::Rebuild(broken) => (
-                broken.len(),
-                Moved {
-                    broken: broken
-                        .iter()
-                        .map(|(group, one)| moved_group(*group, &[*one]))
-                        .collect(),
-                    ..Moved::default()
-                },
-            ),
-            _ => return,
-        };
-        let done = match self.leaders.leader_of(META_GROUP) {
-            Some(node) if node.0 != self.identity.node_id => {
-                self.peers.call::<Done>(node, Kind::Moved, &message).await.map(drop)
-            }
-            _ => self.change(change).await.map(drop),
-        };
-        match done {
-            Ok(()) => tracing::info!(groups, "reported {what} to the catalog"),
-            Err(failure) => tracing::debug!(
-                groups,
-                failure = failure.message,
-                "failed to report {what} to the catalog"
-            ),
-        }
-    }
-
-    /// Counts the groups that this core leads and that have other replicas; shows the progress of a
-    /// drain.
-    #[must_use]
-    pub fn leads_with_others(&self) -> u64 {
-        let here: Vec<GroupId> = self.partitions.groups();
-        let leads = |group: &&GroupId| {
-            let Some((driver, replicas)) = self.replica_assignment(**group) else { return false };
-            replicas.now.len() > 1 && driver.status(**group).is_some_and(|status| status.leads)
-        };
-        here.iter().filter(leads).count() as u64
+    let (stable, needed) = {
+        let catalog = core.catalog.borrow();
+        let all = |p: &Partition| p.replicas.as_ref().is_none_or(|r| r.is_converged());
+        (
+            catalog.has_invalid_targets() || catalog.topics().flat_map(|t| &t.partitions).all(all),
+            catalog.plan_heal().changes(),
+        )
+    };
+    if stable
+        && needed
+        && let Err(failure) = core.change(Change::Heal).await
+    {
+        tracing::debug!(failure = failure.message, "replicas cannot be placed for the moment");
     }
 }
 
-fn moved_group(group: GroupId, replicas: &[Replica]) -> MovedGroup {
-    MovedGroup {
-        group: group.0,
-        replicas: replicas.iter().map(|r| ReplicaInfo { id: r.id, node_id: r.node }).collect(),
+async fn reconcile_groups(core: &Rc<Core>, tick: u64) {
+    let (mut moved, mut changing, mut transfers) = (Vec::new(), 0, 0);
+    let groups = groups_to_reconcile(core, tick);
+    core.propagate_start_offsets(&groups);
+    for group in groups {
+        let Some((driver, replicas)) = core.replica_assignment(group) else { continue };
+        let Some(status) = driver.status(group) else { continue };
+        let this_node = NodeId(core.identity.node_id);
+        if status.leader.is_none()
+            && status.term.0 == 0
+            && replicas.wanted.first().is_some_and(|first| first.node == this_node.0)
+        {
+            // The group has never had a leader and this node is the preferred one.
+            driver.campaign(group);
+            core.reconcile_queue.push(group);
+            continue;
+        }
+        if !status.serves {
+            if status.leads {
+                core.reconcile_queue.push(group);
+            }
+            continue;
+        }
+        if driver.is_transferring(group)
+            || ((is_draining(core) || driver.is_building(group))
+                && transfers < TRANSFERS_MAX
+                && transfer_leadership(core, &driver, group, &replicas, &status))
+        {
+            transfers += 1;
+            core.reconcile_queue.push(group);
+            continue;
+        }
+        let leaving =
+            if group == META_GROUP { core.catalog.leaving_nodes() } else { BTreeSet::new() };
+        let next = step(&driver, group, &replicas, &leaving, &status, &core.reconcile_queue);
+        match next {
+            Step::Change(mut changes) => {
+                core.reconcile_queue.push(group);
+                let unseats_leader =
+                    [MemberChange::Remove(status.me), demote(status.me, this_node)];
+                if changes.iter().any(|change| unseats_leader.contains(change)) {
+                    if transfer_leadership(core, &driver, group, &replicas, &status) {
+                        continue;
+                    }
+                    changes.retain(|change| !unseats_leader.contains(change));
+                }
+                if changing >= CHANGES_MAX {
+                    continue;
+                }
+                changing += 1;
+                if !changes.is_empty() {
+                    tracing::debug!(
+                        group = group.0,
+                        term = status.term.0,
+                        ?changes,
+                        "proposing membership change"
+                    );
+                    // Another change may be under way.
+                    let _ = driver.change(group, &changes);
+                }
+            }
+            Step::Done if group != META_GROUP && !replicas.is_converged() => {
+                core.reconcile_queue.push(group);
+                moved.push((group, replicas.wanted.clone()));
+            }
+            Step::Done if transfers < TRANSFERS_MAX && is_due(group, tick) => {
+                transfers +=
+                    usize::from(transfer_to_preferred(core, &driver, group, &replicas, &status));
+            }
+            _ => {}
+        }
+        core.rt.yield_if_needed().await;
     }
+    core.reconcile_queue.end_tick();
+    if !moved.is_empty() {
+        report_to_meta_leader(core, Change::Moved(moved), "replicas that have moved").await;
+    }
+}
+
+/// Returns the queued groups plus a rotating subset of the others, so that each is checked
+/// every few seconds.
+fn groups_to_reconcile(core: &Core, tick: u64) -> Vec<GroupId> {
+    let mut groups = core.reconcile_queue.take();
+    let draining = is_draining(core);
+    groups.extend(core.partitions.groups_where(|group| draining || is_due(*group, tick)));
+    groups.into_iter().collect()
+}
+
+/// Whether this node should transfer away every leadership it can.
+fn is_draining(core: &Core) -> bool {
+    core.lifecycle.is_draining()
+        || core.catalog.node_state(core.identity.node_id) != Some(NodeState::In)
+}
+
+/// Whether a replica is an eligible target for a leadership transfer.
+fn may_lead(core: &Core, driver: &Driver, group: GroupId, replica: &Replica) -> bool {
+    replica.node != core.identity.node_id
+        && driver.is_peer_alive(NodeId(replica.node))
+        && core.catalog.node_state(replica.node) == Some(NodeState::In)
+        && driver.members(group).is_some_and(|members| members.conf.voters.contains(&replica.id))
+}
+
+/// Starts a leadership transfer to the preferred leader. Returns whether it started.
+fn transfer_to_preferred(
+    core: &Core,
+    driver: &Driver,
+    group: GroupId,
+    replicas: &Replicas,
+    status: &Status,
+) -> bool {
+    let Some(first) = replicas.wanted.first().filter(|first| may_lead(core, driver, group, first))
+    else {
+        return false;
+    };
+    transfer(driver, group, first, status)
+}
+
+/// Starts a leadership transfer to the most up-to-date remaining replica, spreading ties.
+/// Returns whether it started.
+fn transfer_leadership(
+    core: &Core,
+    driver: &Driver,
+    group: GroupId,
+    replicas: &Replicas,
+    status: &Status,
+) -> bool {
+    let Some(matched) = driver.matched(group) else { return false };
+    let mut others: Vec<&Replica> =
+        replicas.wanted.iter().filter(|r| may_lead(core, driver, group, r)).collect();
+    others.sort_by_key(|r| {
+        std::cmp::Reverse((
+            matched.get(&r.id).copied(),
+            (group.0 + r.node) % replicas.wanted.len() as u64,
+        ))
+    });
+    others.into_iter().any(|to| transfer(driver, group, to, status))
+}
+
+/// Transfers this core's leaderships at shutdown, for at most `wait`, so that followers need no
+/// election timeout.
+pub async fn drain_leaderships(core: &Rc<Core>, wait: Duration) {
+    if core.peers.is_empty() {
+        return;
+    }
+    core.lifecycle.begin_drain();
+    let until = core.rt.mono() + wait.as_nanos() as u64;
+    while leads_with_others(core) > 0 && core.rt.mono() < until {
+        reconcile_groups(core, 0).await;
+        core.rt.sleep(DRAIN_POLL).await;
+    }
+}
+
+/// Counts the groups that this core leads and that have other replicas; shows the progress of a
+/// drain.
+#[must_use]
+pub(crate) fn leads_with_others(core: &Core) -> u64 {
+    let here: Vec<GroupId> = core.partitions.groups();
+    let leads = |group: &&GroupId| {
+        let Some((driver, replicas)) = core.replica_assignment(**group) else { return false };
+        replicas.now.len() > 1 && driver.status(**group).is_some_and(|status| status.leads)
+    };
+    here.iter().filter(leads).count() as u64
 }
 
 fn transfer(driver: &Driver, group: GroupId, to: &Replica, status: &Status) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! A *pass* reads all files once. It starts at a random log, so that a node that restarts more
 //! often than a pass takes still covers all of them. The log records what the pass finds, for the
-//! health and the metrics, and [`crate::rebuild`] replaces the replica. A damaged store rebuilds
+//! health and the metrics, and [`crate::reconcile`] replaces the replica. A damaged store rebuilds
 //! itself.
 //!
 //! A second task verifies the damaged logs again and again, and so notices when retention or a trim

@@ -1,6 +1,11 @@
 //! Publishes a core's metrics once a second.
 
-use crate::{Core, mesh, partition_info::Bounds, regions::RegionMetrics};
+use crate::{
+    Core, mesh,
+    partition_info::Bounds,
+    regions::RegionMetrics,
+    replica_stats::{peer_stats, replica_stats},
+};
 use millpond_log::LogStats;
 use millpond_runtime::{Nanos, Rt, Runtime, SchedulingClass, rt::to_next};
 use millpond_telemetry::metrics::{
@@ -27,7 +32,7 @@ pub fn start(core: &Rc<Core>, busy: fn(&Runtime) -> Nanos) {
             let mut wide = None;
             if turn % EXPENSIVE_EVERY == 0 {
                 wide = Some(lags(&core).await);
-                let (cluster, disk) = (core.replica_stats().await, core.disk_space().await);
+                let (cluster, disk) = (replica_stats(&core).await, core.disk_space().await);
                 let mut counters = core.counters.borrow_mut();
                 (counters.cluster, counters.disk_free_bytes, counters.disk_bytes) =
                     (cluster, disk.free_bytes, disk.total_bytes);
@@ -95,7 +100,7 @@ async fn take_snapshot(core: &Rc<Core>) -> CoreSnapshot {
     (snapshot.cluster.clock_error_ms, snapshot.cluster.clock_uncertain) =
         (core.clock.error_ms(), core.clock.expiry_ms().is_none());
     snapshot.cluster.counters = raft_counters(&core.log_dirs.replica_counters());
-    snapshot.cluster.peers = core.peer_stats();
+    snapshot.cluster.peers = peer_stats(core);
     snapshot.region = region_snapshot(core);
     snapshot.refused = core.validator.refused();
     snapshot.journal = journal;
