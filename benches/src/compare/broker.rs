@@ -4,6 +4,7 @@
 pub(crate) use super::system::Producer;
 
 use super::{
+    driver::Server,
     kafka::{self, Kafka},
     millpond::Millpond,
     nats::{self, NatsServer},

@@ -5,8 +5,8 @@
 //! sampled at both markers. Other lines are ignored.
 
 use super::{
-    system::{Running, Topic},
     tools::{self, Jars},
+    wire::Topic,
 };
 use crate::{
     machine::usage::{Cpu, Process as Usage},
@@ -16,6 +16,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use std::{
     fs::{self, File},
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
@@ -52,6 +53,15 @@ pub(super) enum Program {
     Java(Jars, (&'static str, &'static str)),
     /// A Python interpreter with librdkafka installed.
     Python(PathBuf),
+}
+
+/// The server that a load generator writes to.
+pub(super) trait Server {
+    /// Returns the address for clients.
+    fn address(&self) -> SocketAddr;
+
+    /// Samples the resource usage of the server process.
+    fn usage(&self) -> Result<Usage>;
 }
 
 /// Parameters of one load run.
@@ -196,9 +206,14 @@ impl Driver {
         })
     }
 
-    /// Runs the load generator to completion against `system`, logging its stderr to a file in
+    /// Runs the load generator to completion against `server`, logging its stderr to a file in
     /// `dir`.
-    pub(super) async fn run(&self, load: &Load, system: &Running, dir: &Path) -> Result<Measured> {
+    pub(super) async fn run(
+        &self,
+        load: &Load,
+        server: &impl Server,
+        dir: &Path,
+    ) -> Result<Measured> {
         let log = dir.join(format!("{}.log", self.name));
         let stderr = File::options()
             .create(true)
@@ -207,14 +222,14 @@ impl Driver {
             .with_context(|| format!("opening {}", log.display()))?;
         let mut command = self.command(dir).await?;
         command
-            .arg(format!("at={}", system.address()))
+            .arg(format!("at={}", server.address()))
             .arg(format!("values={}", load.values.display()))
             .args(load.args());
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(stderr);
         let mut process = Process::spawn(command, &load.cpus)
             .with_context(|| format!("starting the client {}", self.name))?;
         let at_most = load.warm_up + load.duration + GRACE_PERIOD;
-        let done = timeout(at_most, self.read_output(&mut process, system)).await;
+        let done = timeout(at_most, self.read_output(&mut process, server)).await;
         let done =
             done.with_context(|| format!("timed out after {at_most:?}")).and_then(|done| done);
         done.with_context(|| {
@@ -222,13 +237,13 @@ impl Driver {
         })
     }
 
-    async fn read_output(&self, process: &mut Process, system: &Running) -> Result<Measured> {
+    async fn read_output(&self, process: &mut Process, server: &impl Server) -> Result<Measured> {
         let mut lines =
             BufReader::new(process.stdout().context("client stdout is not a pipe")?).lines();
         let pid = process.pid()?;
         let sample = || {
             anyhow::Ok((
-                system.usage()?,
+                server.usage()?,
                 Usage::sample(pid).context("reading the client's resource usage")?,
             ))
         };

@@ -39,7 +39,7 @@ use crate::{
     units::show_bytes,
 };
 use anyhow::{Context, Result, bail, ensure};
-use driver::{Driver, DriverReport, Load, Program};
+use driver::{Driver, DriverReport, Load, Program, Server};
 use figures::{Kind, Targets, Value};
 use indicatif::ProgressBar;
 use kafka::Kafka;

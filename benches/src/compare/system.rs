@@ -10,7 +10,10 @@
 //! A system only supplies its command. [`Running`] executes it, so all systems are started,
 //! monitored, killed and stopped in the same way.
 
-use super::{driver::Driver, wire};
+use super::{
+    driver::{Driver, Server},
+    wire,
+};
 use crate::{
     machine::usage::Process as Usage,
     ports,
@@ -264,20 +267,9 @@ impl Running {
         }
     }
 
-    /// Returns the address for clients.
-    pub(super) fn address(&self) -> SocketAddr {
-        self.instance.address()
-    }
-
     /// Returns the id of the server process.
     pub(super) fn pid(&self) -> Result<u32> {
         self.process.pid().with_context(|| format!("{} has ended", self.system.name()))
-    }
-
-    /// Samples the resource usage of the server process.
-    pub(super) fn usage(&self) -> Result<Usage> {
-        Usage::sample(self.pid()?)
-            .with_context(|| format!("reading the resource usage of {}", self.system.name()))
     }
 
     /// Kills the server with SIGKILL.
@@ -295,6 +287,17 @@ impl Running {
             tail(&self.instance.log())
         );
         Ok(())
+    }
+}
+
+impl Server for Running {
+    fn address(&self) -> SocketAddr {
+        self.instance.address()
+    }
+
+    fn usage(&self) -> Result<Usage> {
+        Usage::sample(self.pid()?)
+            .with_context(|| format!("reading the resource usage of {}", self.system.name()))
     }
 }
 

@@ -4,18 +4,13 @@
 
 use super::{
     subject::{Started, Writer},
-    summary::{Measured, Step},
+    summary::{IDLE_TIME, Measured, SAMPLE_INTERVAL, Step},
     syscalls::Counter,
 };
 use crate::{args::ResourcesArgs, machine::tree::Tree};
 use anyhow::{Context, Result};
 use std::time::{Duration, Instant};
 use tokio::{task::JoinSet, time::sleep};
-
-/// Time from the start of a server to the sample of its idle memory.
-pub(super) const IDLE_TIME: Duration = Duration::from_secs(3);
-/// Interval between samples of memory under load.
-pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The measurement of one server.
 pub(super) struct Meter<'a> {

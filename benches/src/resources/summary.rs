@@ -1,9 +1,6 @@
 //! The results, as a Markdown page with their method. No I/O.
 
-use super::{
-    meter::{IDLE_TIME, SAMPLE_INTERVAL},
-    subject::{SHARED_BUFFERS_BYTES, VALUE_BYTES},
-};
+use super::subject::{SHARED_BUFFERS_BYTES, VALUE_BYTES};
 use crate::{
     args::ResourcesArgs,
     documents::inserts::{POSTGRES_SETTINGS, RECORD_BYTES},
@@ -12,6 +9,12 @@ use crate::{
     units::{show_bytes, show_count, show_ns, show_number},
 };
 use serde::Serialize;
+use std::time::Duration;
+
+/// Time from the start of a server to the sample of its idle memory.
+pub(super) const IDLE_TIME: Duration = Duration::from_secs(3);
+/// Interval between samples of memory under load.
+pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
 const TITLE: &str = "\
 # Memory, CPU time and system calls

@@ -1,34 +1,12 @@
 //! Builds record batches.
 
 use crate::{
-    Compression, HEADER_BYTES, Header,
+    Compression, HEADER_BYTES, Header, Producer,
     compress::compress,
     header::{seal, stamp_append_time},
     varint,
 };
 use bytes::{BufMut, Bytes, BytesMut};
-
-/// Producer fields of an idempotent batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Producer {
-    /// The producer id.
-    pub id: i64,
-    /// The producer epoch.
-    pub epoch: i16,
-    /// Sequence of the first record.
-    pub base_sequence: i32,
-}
-
-impl Producer {
-    /// The highest byte of the ids of publishers, which append the events of document transactions.
-    pub const PUBLISHER_PREFIX: i64 = 0x7e;
-
-    /// Whether an id is that of a publisher. A publisher may repeat a batch after any time.
-    #[must_use]
-    pub fn is_publisher(id: i64) -> bool {
-        id >> 56 == Self::PUBLISHER_PREFIX
-    }
-}
 
 /// Builds one batch. Records are encoded directly into its buffer, without per-record allocation.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! Parses and updates the 61-byte batch header.
 
-use crate::{BatchError, Compression, Producer};
+use crate::{BatchError, Compression};
 
 /// Bytes before the first record.
 pub const HEADER_BYTES: usize = 61;
@@ -26,6 +26,28 @@ pub enum TimestampType {
     Create,
     /// Set by the server on append (`LogAppendTime`); `max_timestamp` applies to all records.
     LogAppend,
+}
+
+/// Producer fields of an idempotent batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Producer {
+    /// The producer id.
+    pub id: i64,
+    /// The producer epoch.
+    pub epoch: i16,
+    /// Sequence of the first record.
+    pub base_sequence: i32,
+}
+
+impl Producer {
+    /// The highest byte of the ids of publishers, which append the events of document transactions.
+    pub const PUBLISHER_PREFIX: i64 = 0x7e;
+
+    /// Whether an id is that of a publisher. A publisher may repeat a batch after any time.
+    #[must_use]
+    pub fn is_publisher(id: i64) -> bool {
+        id >> 56 == Self::PUBLISHER_PREFIX
+    }
 }
 
 /// The parsed header of a record batch.
@@ -128,7 +150,8 @@ impl Header {
 
     /// How the records are compressed.
     pub fn compression(&self) -> Result<Compression, BatchError> {
-        Compression::from_attributes(self.attributes & COMPRESSION_MASK)
+        let bits = self.attributes & COMPRESSION_MASK;
+        Compression::from_attributes(bits).ok_or(BatchError::Codec(bits as u8))
     }
 
     /// Returns the source of the timestamps.

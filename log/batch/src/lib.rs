@@ -30,6 +30,7 @@
 //! - [`validate`]: validating produced batches
 
 pub mod builder;
+mod codec;
 pub mod compress;
 mod error;
 pub mod filter;
@@ -42,12 +43,13 @@ pub mod scan;
 pub mod validate;
 mod varint;
 
-pub use builder::{Builder, Producer};
-pub use compress::{Compression, DecompressLimits, Scratch};
+pub use builder::Builder;
+pub use codec::Compression;
+pub use compress::{DecompressLimits, Scratch};
 pub use error::{BatchError, RECORD_ERRORS_MAX, RecordError, RecordFault};
 pub use header::{
-    HEADER_BYTES, Header, TimestampType, check, split, stamp, stamp_append_time, stamp_producer,
-    strip_producer,
+    HEADER_BYTES, Header, Producer, TimestampType, check, split, stamp, stamp_append_time,
+    stamp_producer, strip_producer,
 };
 pub use marker::Marker;
 pub use record::{HeaderRef, Record};
