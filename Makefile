@@ -114,6 +114,11 @@ chaos-test: build ## Kill, pause, isolate and fill three servers under load (roo
 soak-test: setup build ## Run mixed work with quiet periods on three small nodes (root) [MINUTES=60]
 	unshare -m $(TARGET)/tools/python/bin/python server/tests/soak.py $(TARGET)/release/millpond $(TARGET) $(or $(MINUTES),60)
 
+release-data: setup build ## Write the data directory that later releases must read [NAME=version-N]
+	PYTHONPATH=server/tests/harness/python:server/tests/mongo/clients $(TARGET)/tools/python/bin/python -B \
+		server/tests/cluster/clients/data_directory.py write $(TARGET)/release/millpond \
+		server/tests/cluster/releases/$(or $(NAME),$(error set NAME)).tar.xz 17400
+
 bench: build-dist ## Compare the server with the limits of its disk [ARGS=]
 	$(TARGET)/dist/millpond bench suite --report target/bench.html --results target/bench.json $(ARGS)
 

@@ -6,13 +6,14 @@ use crate::{
     isolation::Isolation,
 };
 use millpond_wire::messages::{
-    AclEntry, AlterAcls, AlterNode, AlterQuota, AlterTopic, AlterUser, Code, CommitOffsets,
-    CommitOffsetsReply, CreateTopic, DeleteGroup, DeleteRecords, DeleteRecordsReply, DeleteTopic,
-    DescribeCluster, DescribeClusterReply, DescribeGroup, DescribeGroupReply, Done, FetchOffsets,
-    FetchOffsetsReply, GroupListing, Kind, ListAcls, ListAclsReply, ListGroups, ListGroupsReply,
-    ListOffset, ListOffsets, ListOffsetsReply, ListQuotas, ListQuotasReply, ListUsers,
-    ListUsersReply, Metadata, MetadataReply, NodeChange, Position, Rebalance, RebalanceReply,
-    Setting, TopicInfo, TopicReply, UserInfo,
+    AclEntry, AlterAcls, AlterNode, AlterQuota, AlterTopic, AlterUser, CanStop, CanStopReply, Code,
+    CommitOffsets, CommitOffsetsReply, CreateTopic, DeleteGroup, DeleteRecords, DeleteRecordsReply,
+    DeleteTopic, DescribeCluster, DescribeClusterReply, DescribeGroup, DescribeGroupReply, Done,
+    FetchOffsets, FetchOffsetsReply, FinalizeUpgrade, FinalizeUpgradeReply, GroupListing, Kind,
+    ListAcls, ListAclsReply, ListGroups, ListGroupsReply, ListOffset, ListOffsets,
+    ListOffsetsReply, ListQuotas, ListQuotasReply, ListUsers, ListUsersReply, Metadata,
+    MetadataReply, NodeChange, Position, Rebalance, RebalanceReply, Setting, TopicInfo, TopicReply,
+    UserInfo,
 };
 use prost::Message;
 use std::{collections::HashMap, time::Instant};
@@ -239,6 +240,25 @@ impl Admin {
             )
             .await?;
         Ok(())
+    }
+
+    /// Returns the partitions that would lack a current majority if a node stopped now.
+    ///
+    /// # Errors
+    /// If the node does not exist.
+    pub async fn can_stop(&self, node_id: u64) -> Result<CanStopReply> {
+        let doing = format!("checking whether node {node_id} can stop");
+        self.client.request(&doing, Kind::CanStop, &CanStop { node_id }, RetryPolicy::Always).await
+    }
+
+    /// Raises the cluster version to that of the nodes' release. Earlier releases can then no
+    /// longer run in the cluster.
+    ///
+    /// # Errors
+    /// If some nodes still run an earlier release.
+    pub async fn finalize_upgrade(&self) -> Result<FinalizeUpgradeReply> {
+        let (doing, request) = ("finalizing the upgrade", FinalizeUpgrade {});
+        self.client.request(doing, Kind::FinalizeUpgrade, &request, RetryPolicy::Always).await
     }
 
     /// Spreads replicas and leaders evenly over the nodes.

@@ -96,6 +96,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is catching up on metadata"
           description: "It rejects clients: it cannot reach a majority of the catalog's replicas, or was removed from the cluster."
+      - alert: MillpondReleasesMixed
+        expr: count by (job) (count by (job, version) (millpond_build)) > 1
+        for: 6h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: the nodes run {{ $value }} different releases"
+          description: "An upgrade has stopped halfway. `millpond cluster upgrade status` lists the nodes."
+      - alert: MillpondUpgradeNotFinalized
+        expr: min by (job) (millpond_cluster_version_max) > max by (job) (millpond_cluster_version)
+        for: 7d
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: the upgrade to cluster version {{ $value }} is not finalized"
+          description: "All nodes have run the new release for a week. The next release will not start before `millpond cluster upgrade finalize`."
       - alert: MillpondClockUncertain
         expr: max by (job, instance) (millpond_clock_uncertain) == 1
         for: 5m

@@ -110,6 +110,8 @@ fn check_frame(frame: &Frame) {
         ListUsers: ListUsers ListUsersReply,
         NodeActivity: NodeActivity NodeActivityReply,
         ListAcls: ListAcls ListAclsReply,
+        CanStop: CanStop CanStopReply,
+        FinalizeUpgrade: FinalizeUpgrade FinalizeUpgradeReply,
         DisownTransaction: DisownTransaction DisownTransactionReply,
         WhoLeads: Leads Leads,
         Login: Login LoginReply,

@@ -6,9 +6,14 @@
 //! Fields are only ever added, with new tags. An absent field has its default value, as in proto3.
 
 mod activity;
+mod upgrade;
 
 pub use activity::{
     GroupLag, NodeActivity, NodeActivityReply, OpenTransaction, Sample, SlowCommand, TopicRate,
+};
+pub use upgrade::{
+    CanStop, CanStopReply, FinalizeUpgrade, FinalizeUpgradeReply, Hindrance, Obstacle, Quorum,
+    Voter,
 };
 
 use prost::Message;
@@ -102,11 +107,15 @@ pub enum Kind {
     NodeActivity = 37,
     /// [`ListAcls`] → [`ListAclsReply`].
     ListAcls = 38,
+    /// [`CanStop`] → [`CanStopReply`].
+    CanStop = 39,
+    /// [`FinalizeUpgrade`] → [`FinalizeUpgradeReply`].
+    FinalizeUpgrade = 40,
 }
 
 impl Kind {
     /// The number of kinds, including [`Kind::Unknown`].
-    pub const COUNT: usize = Self::ListAcls as usize + 1;
+    pub const COUNT: usize = Self::FinalizeUpgrade as usize + 1;
 
     /// Whether this is an ordinary client request, as opposed to one for nodes and operators.
     #[must_use]
@@ -1349,6 +1358,15 @@ pub struct NodeInfo {
     /// The random id of the process start that reached this disk generation.
     #[prost(uint64, tag = "10")]
     pub start: u64,
+    /// The release that the node runs, such as `0.1.0`; empty if it is unknown.
+    #[prost(string, tag = "11")]
+    pub release: String,
+    /// The oldest cluster version that the release knows; 0 stands for 1.
+    #[prost(uint32, tag = "12")]
+    pub version_min: u32,
+    /// The newest cluster version that the release knows; 0 stands for 1.
+    #[prost(uint32, tag = "13")]
+    pub version_max: u32,
 }
 
 /// One replica of a group.
@@ -1427,6 +1445,9 @@ pub struct DescribeClusterReply {
     /// Partitions with a desired replica that is missing, unresponsive or lagging.
     #[prost(message, repeated, tag = "6")]
     pub under_replicated: Vec<TopicPartitions>,
+    /// The cluster version, which decides the formats that the nodes write.
+    #[prost(uint32, tag = "7")]
+    pub version: u32,
 }
 
 /// A node in [`DescribeClusterReply`].
@@ -1577,7 +1598,11 @@ pub struct AlterNode {
 
 /// Requests the status of a node's replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct NodeReport {}
+pub struct NodeReport {
+    /// Whether to fill in [`NodeReportReply::quorums`].
+    #[prost(bool, tag = "1")]
+    pub quorums: bool,
+}
 
 /// Response to [`NodeReport`].
 #[derive(Clone, PartialEq, Message)]
@@ -1603,6 +1628,12 @@ pub struct NodeReportReply {
     /// The partitions that have damaged data on this node.
     #[prost(message, repeated, tag = "7")]
     pub damaged: Vec<Damage>,
+    /// The voters of the replicated groups in `leads`, if they were requested.
+    #[prost(message, repeated, tag = "8")]
+    pub quorums: Vec<Quorum>,
+    /// Whether the node has caught up on metadata, and is not shutting down.
+    #[prost(bool, tag = "9")]
+    pub is_serving: bool,
 }
 
 /// Space on the file system where a node keeps its data.

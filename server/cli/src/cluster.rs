@@ -6,6 +6,7 @@ use crate::{
     health::{self, Health},
     out::Out,
     remote::Remote,
+    upgrade::{self, Upgrade},
 };
 use clap::{Args, Subcommand};
 use millpond_wire::messages::{DescribeClusterReply, NodeHealth, RebalanceReply};
@@ -17,6 +18,8 @@ pub(crate) enum Cluster {
     Status(Status),
     Health(Health),
     Rebalance(Rebalance),
+    #[command(subcommand)]
+    Upgrade(Upgrade),
 }
 
 /// Show the nodes, their replicas and leaders, and problems
@@ -38,6 +41,7 @@ impl Cluster {
                 status(&Remote::connect(global).await?.describe_cluster().await?, out)
             }
             Self::Health(args) => args.run(global, out).await,
+            Self::Upgrade(command) => command.run(global, out).await,
             Self::Rebalance(args) => rebalance(
                 &Remote::connect(global).await?.rebalance(args.dry_run).await?,
                 args.dry_run,
@@ -54,8 +58,8 @@ fn status(cluster: &DescribeClusterReply, out: &mut Out) -> Result {
     }
     let leader = cluster.meta_leader;
     out.line(format!(
-        "cluster {}: {} partition(s), the catalog is led by node {leader}\n",
-        cluster.cluster_id, cluster.partitions
+        "cluster {}: {} partition(s), the catalog is led by node {leader}, cluster version {}\n",
+        cluster.cluster_id, cluster.partitions, cluster.version
     ))?;
     let row = |health: &NodeHealth| {
         let node = health.node.clone().unwrap_or_default();
@@ -68,11 +72,16 @@ fn status(cluster: &DescribeClusterReply, out: &mut Out) -> Result {
             node.rack,
             health.replicas.to_string(),
             health.leads.to_string(),
+            node.release,
         ]
     };
     let rows: Vec<Vec<String>> = cluster.nodes.iter().map(row).collect();
-    out.table(&["NODE", "STATE", "UP", "AT", "CORES", "RACK", "REPLICAS", "LEADS"], &rows)?;
+    out.table(
+        &["NODE", "STATE", "UP", "AT", "CORES", "RACK", "REPLICAS", "LEADS", "RELEASE"],
+        &rows,
+    )?;
     out.line("")?;
+    upgrade::State::of(cluster).note().into_iter().try_for_each(|note| out.line(note))?;
     if problems.is_empty() {
         return out.line("all is well");
     }

@@ -10,6 +10,7 @@ use crate::{
     out::Out,
     remote::Remote,
     units::Size,
+    upgrade,
 };
 use clap::Args;
 use millpond_wire::messages::{
@@ -228,12 +229,14 @@ impl Health {
         let lines = describe(&found, &cluster, &time);
         let json = to_json(&cluster, &lines);
         if lines.is_empty() {
+            let note = upgrade::State::of(&cluster).note().map(|note| format!("; {note}"));
             return out.either(
                 &json,
                 format!(
-                    "healthy: {} node(s), {} partition(s)",
+                    "healthy: {} node(s), {} partition(s){}",
                     cluster.nodes.len(),
-                    cluster.partitions
+                    cluster.partitions,
+                    note.unwrap_or_default()
                 ),
             );
         }
@@ -306,6 +309,7 @@ pub(crate) fn to_json(cluster: &DescribeClusterReply, problems: &[String]) -> Va
             "up": health.up,
             "address": format!("{}:{}", node.host, node.port),
             "rack": node.rack,
+            "release": node.release,
             "cores": node.ports.len(),
             "replicas": health.replicas,
             "leads": health.leads,
@@ -322,6 +326,8 @@ pub(crate) fn to_json(cluster: &DescribeClusterReply, problems: &[String]) -> Va
     json!({
         "cluster_id": cluster.cluster_id,
         "meta_leader": cluster.meta_leader,
+        "cluster_version": cluster.version,
+        "upgrade": upgrade::State::of(cluster).name(),
         "partitions": cluster.partitions,
         "nodes": cluster.nodes.iter().map(node).collect::<Vec<_>>(),
         "leaderless": partitions(&cluster.leaderless),

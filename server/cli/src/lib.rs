@@ -28,6 +28,7 @@
 
 mod backup;
 mod bench;
+mod can_stop;
 mod certificate;
 mod cluster;
 mod collection;
@@ -70,6 +71,7 @@ pub mod text;
 mod top;
 mod topic;
 pub mod units;
+mod upgrade;
 mod user;
 
 pub use program::{LocalCommand, Program};

@@ -1,6 +1,7 @@
 //! `millpond node`: drains, returns and removes cluster nodes without downtime.
 
 use crate::{
+    can_stop::CanStop,
     fail::{Fail, Result},
     global::Global,
     out::Out,
@@ -19,6 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Subcommand)]
 pub(crate) enum Node {
     Drain(Drain),
+    CanStop(CanStop),
     Return(Return),
     Decommission(Decommission),
     // The program defines and runs it: see `Program`.
@@ -84,6 +86,7 @@ impl Node {
                     format!("node {} leads nothing and can be stopped", args.node),
                 )
             }
+            Self::CanStop(args) => args.run(&remote, out).await,
             Self::Return(args) => {
                 remote.alter_node(args.node, NodeChange::Return).await?;
                 out.either(

@@ -3,7 +3,7 @@
 use millpond_coordinator::Retention;
 use millpond_log::{GroupConfig, LogConfig};
 use millpond_metadata::{
-    catalog::{PARTITIONS_DEFAULT, TopicSettings},
+    catalog::{PARTITIONS_DEFAULT, Release, TopicSettings},
     security::{FakeCredentials, PrincipalRules},
 };
 use millpond_raft::RaftConfig;
@@ -86,6 +86,8 @@ pub struct NodeConfig {
     pub verify_every: Option<Duration>,
     /// For tests: the round trip that is added between regions, times the difference of their ids.
     pub region_delay: std::time::Duration,
+    /// The release as which the node acts. Only tests choose another than [`Release::current`].
+    pub release: Release,
     /// Maximum connections per core.
     pub connections_max: usize,
     /// Authorization settings.

@@ -5,13 +5,15 @@ use crate::{
     disk::fuller,
     node_info::to_wire,
     reconcile::{intended_voters, leads_with_others},
+    shared::Stage,
 };
 use millpond_metadata::catalog::{META, META_GROUP, Partition};
 use millpond_partition::LAG_ENTRIES_MAX;
+use millpond_raft::{Driver, RaftId};
 use millpond_runtime::{GroupId, NodeId, Rt, rt::timeout};
 use millpond_wire::messages::{
     Damage, DescribeClusterReply, Failure, Kind, Leads, NodeHealth, NodeInfo, NodeReport,
-    NodeReportReply, TopicPartitions,
+    NodeReportReply, Quorum, TopicPartitions, Voter,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,11 +39,18 @@ pub(crate) struct ReplicaHealth {
 
 impl Core {
     /// Reports the partitions that this node leads and the health of their replicas.
-    pub async fn report_node(self: &Rc<Self>) -> Result<NodeReportReply, Failure> {
-        let mut all = NodeReportReply::default();
+    pub async fn report_node(
+        self: &Rc<Self>,
+        request: NodeReport,
+    ) -> Result<NodeReportReply, Failure> {
+        let is_serving =
+            matches!(self.shared.stage(), Stage::Serving { .. }) && !self.shared.is_catching_up();
+        let mut all = NodeReportReply { is_serving, ..NodeReportReply::default() };
         for core in self.core_ids() {
-            let here = self.at(core, |core| async move { core.report_core().await }).await?;
+            let here =
+                self.at(core, move |core| async move { core.report_core(request).await }).await?;
             all.leads.extend(here.leads);
+            all.quorums.extend(here.quorums);
             all.behind.extend(here.behind);
             all.broken.extend(here.broken);
             all.damaged.extend(here.damaged.into_iter().take(DAMAGE_MAX - all.damaged.len()));
@@ -52,7 +61,7 @@ impl Core {
         Ok(all)
     }
 
-    async fn report_core(&self) -> NodeReportReply {
+    async fn report_core(&self, request: NodeReport) -> NodeReportReply {
         // Cores without a log directory have no disk.
         let disk = if self.log_dirs.is_empty() { None } else { Some(self.disk_space().await) };
         let mut report = NodeReportReply {
@@ -69,6 +78,9 @@ impl Core {
                 let found = catalog
                     .partition_of(group)
                     .and_then(|(topic, n)| topic.partitions.get(n as usize));
+                let driver = found.and_then(|partition| self.log_dirs.driver(partition.log_dir));
+                let wanted = driver.filter(|_| request.quorums);
+                report.quorums.extend(wanted.and_then(|driver| quorum_of(driver, group)));
                 if found
                     .and_then(|partition| self.replica_health(partition))
                     .is_some_and(|copies| copies.under_replicated)
@@ -84,12 +96,8 @@ impl Core {
             .filter(|node| self.log_dirs.is_peer_alive(*node))
             .map(|node| node.0)
             .collect();
-        report.broken = self
-            .log_dirs
-            .drivers()
-            .flat_map(millpond_raft::Driver::all_broken)
-            .map(|group| group.0)
-            .collect();
+        report.broken =
+            self.log_dirs.drivers().flat_map(Driver::all_broken).map(|group| group.0).collect();
         let catalog = self.catalog.borrow();
         let named = |(group, what)| {
             let (topic, partition) = catalog.partition_of(group)?;
@@ -184,24 +192,7 @@ impl Core {
         let me = self.identity.node_id;
         let nodes: Vec<_> =
             self.catalog.borrow().nodes().map(|(id, node)| (id, to_wire(id, node))).collect();
-        let mut reports: BTreeMap<u64, NodeReportReply> = BTreeMap::new();
-        for (id, _) in &nodes {
-            let report = if *id == me {
-                Some(self.report_node().await?)
-            } else {
-                timeout(
-                    &self.rt,
-                    REPORT_TIMEOUT,
-                    self.peers.call(NodeId(*id), Kind::NodeReport, &NodeReport {}),
-                )
-                .await
-                .ok()
-                .and_then(Result::ok)
-            };
-            if let Some(report) = report {
-                reports.insert(*id, report);
-            }
-        }
+        let reports = collect_reports(self, NodeReport::default()).await?;
         let relayed = self.leads_of_unreachable(&nodes, &reports).await;
         let is_up = |id: &u64| reports.contains_key(id) || relayed.contains_key(id);
         let catalog = self.catalog.borrow();
@@ -262,6 +253,7 @@ impl Core {
             cluster_id: self.identity.cluster(),
             meta_leader: self.leaders.leader_of(META_GROUP).map_or(me, |node| node.0),
             nodes: nodes.iter().map(health).collect(),
+            version: catalog.version().0,
             partitions: catalog
                 .topics()
                 .filter(|t| t.name != META)
@@ -277,4 +269,40 @@ impl Core {
             }),
         })
     }
+}
+
+/// Returns the report of each node that responds.
+pub(crate) async fn collect_reports(
+    core: &Rc<Core>,
+    request: NodeReport,
+) -> Result<BTreeMap<u64, NodeReportReply>, Failure> {
+    let nodes = Vec::from_iter(core.catalog.borrow().nodes().map(|(id, _)| id));
+    let mut reports = BTreeMap::new();
+    for id in nodes {
+        let report = if id == core.identity.node_id {
+            Some(core.report_node(request).await?)
+        } else {
+            let call = core.peers.call(NodeId(id), Kind::NodeReport, &request);
+            timeout(&core.rt, REPORT_TIMEOUT, call).await.ok().and_then(Result::ok)
+        };
+        reports.extend(report.map(|report| (id, report)));
+    }
+    Ok(reports)
+}
+
+/// Returns the voters of a group that `driver` leads, and how far each has confirmed its log.
+fn quorum_of(driver: &Driver, group: GroupId) -> Option<Quorum> {
+    let (status, members) = (driver.status(group)?, driver.members(group)?);
+    let voter = |id: &RaftId| {
+        let node = members.nodes.get(id).copied().unwrap_or(NodeId(0));
+        let is_reachable = *id == status.me || driver.is_peer_alive(node);
+        let matched = driver.matched_by(group, *id).filter(|_| is_reachable);
+        Voter { node_id: node.0, matched: matched.map(|index| index.0) }
+    };
+    Some(Quorum {
+        group: group.0,
+        committed: status.applied.0,
+        voters: members.conf.voters.iter().map(voter).collect(),
+        outgoing: members.conf.voters_outgoing.iter().map(voter).collect(),
+    })
 }

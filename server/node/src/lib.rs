@@ -16,7 +16,8 @@
 //! - metadata: [`meta`] changes the catalog, [`apply_metadata`] applies committed changes
 //! - background work: [`reconcile`], [`start_offsets`], [`leader_updates`],
 //!   [`clock_sync`], [`serve_calls`], [`verification`]
-//! - administration: [`startup`], [`health`], [`disk`], [`replica_stats`]
+//! - administration: [`startup`], [`health`], [`can_stop`], [`cluster_version`], [`disk`],
+//!   [`replica_stats`]
 //!
 //! **State** is in [`core`]: a [`Core`] is made of components that each own their part.
 //!
@@ -30,7 +31,9 @@
 
 pub mod addresses;
 mod apply_metadata;
+pub mod can_stop;
 pub mod clock_sync;
+pub mod cluster_version;
 mod collection;
 pub mod config;
 pub mod core;

@@ -71,6 +71,8 @@ pub enum Change {
     Heal,
     /// Spread replicas and leaders evenly; `true` for a dry run.
     Rebalance(bool),
+    /// Raise the cluster version.
+    FinalizeUpgrade,
 }
 
 /// Result of a catalog change.
@@ -197,6 +199,7 @@ impl Core {
             Change::NodeGone(id) => catalog.plan_node_removal(*id),
             Change::Moved(moved) => Ok(catalog.plan_moved(moved)),
             Change::Rebuild(broken) => Ok(catalog.plan_rebuild(broken)),
+            Change::FinalizeUpgrade => catalog.plan_finalize(),
             Change::Heal => Ok(catalog.plan_heal()),
             Change::Rebalance(_) => {
                 let (plan, moves) = catalog.plan_rebalance();

@@ -1,6 +1,6 @@
 //! Converts node descriptions between the catalog and the native protocol.
 
-use millpond_metadata::catalog::{DiskGeneration, Node, NodeState};
+use millpond_metadata::catalog::{ClusterVersion, DiskGeneration, Node, NodeState, Release};
 use millpond_wire::messages::{Code, Failure, NodeInfo};
 
 /// Converts a node to its wire format.
@@ -22,6 +22,9 @@ pub(crate) fn to_wire(id: u64, node: &Node) -> NodeInfo {
         .into(),
         disk_generation: node.age.count,
         start: node.age.start,
+        release: node.release.name.clone(),
+        version_min: node.release.oldest.0,
+        version_max: node.release.newest.0,
     }
 }
 
@@ -32,9 +35,12 @@ pub(crate) fn from_wire(node: &NodeInfo) -> Result<Node, Failure> {
     };
     let port = |port: &u32| u16::try_from(*port).map_err(|_| bad("an invalid port"));
     let ports = node.ports.iter().map(port).collect::<Result<Vec<u16>, _>>()?;
-    if ports.is_empty() || ports.len() > 4_096 || node.host.len() > 255 || node.rack.len() > 255 {
+    let is_too_long = [&node.host, &node.rack, &node.release].iter().any(|name| name.len() > 255);
+    if ports.is_empty() || ports.len() > 4_096 || is_too_long {
         return Err(bad("no ports, or a name that is too long"));
     }
+    let [oldest, newest] = [node.version_min, node.version_max]
+        .map(|version| ClusterVersion(version).max(ClusterVersion::FIRST));
     Ok(Node {
         host: node.host.clone(),
         ip: node.ip.parse().map_err(|_| bad("no address"))?,
@@ -47,5 +53,6 @@ pub(crate) fn from_wire(node: &NodeInfo) -> Result<Node, Failure> {
         state: NodeState::In,
         age: DiskGeneration { count: node.disk_generation, start: node.start },
         replaced_by: None,
+        release: Release { name: node.release.clone(), oldest, newest },
     })
 }

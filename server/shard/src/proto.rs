@@ -15,8 +15,8 @@
 //! | the body of a call | message with the value as field 1, or a [refusal] as field 2 |
 //!
 //! Two releases understand each other if a number never changes its meaning, and a new field may be
-//! absent. A receiver skips an unknown field, and refuses an unknown variant. So a new variant, or a
-//! field that must not be ignored, is sent only once the cluster version allows it.
+//! absent. A receiver skips an unknown field, and refuses an unknown variant. So a new variant, or
+//! a field that must not be ignored, is sent only once the cluster version allows it.
 
 use crate::{error::Malformed, time::CommitTime};
 use bytes::Bytes;
@@ -221,7 +221,8 @@ macro_rules! proto_fields {
     };
 }
 
-/// Encodes structs as messages. A member after `;` stays on its node, and is decoded as its default.
+/// Encodes structs as messages. A member after `;` stays on its node, and is decoded as its
+/// default.
 #[macro_export]
 macro_rules! proto_structs {
     ($($name:ident { $($number:literal: $field:ident),+ $(,)? $(; $local:ident)? })+) => {

@@ -103,8 +103,8 @@ fn collect_files(path: &Path, files: &mut Vec<PathBuf>) -> Result {
 fn describe(path: &Path, bytes: &[u8], entries: bool) -> String {
     if identity::has_magic(bytes) {
         return match identity::decode(bytes) {
-            Ok(node) => format!(
-                "node {:016x} of cluster {:016x}, {} {}\n",
+            Ok((node, version)) => format!(
+                "node {:016x} of cluster {:016x}, {} {}, cluster version {version}\n",
                 node.node_id,
                 node.cluster_id,
                 node.log_dirs,

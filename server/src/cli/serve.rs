@@ -10,7 +10,7 @@ use millpond_cli::{
 };
 use millpond_coordinator::Retention;
 use millpond_metadata::{
-    catalog::{PARTITIONS_PER_TOPIC_MAX, cluster::REPLICATION_MAX},
+    catalog::{PARTITIONS_PER_TOPIC_MAX, Release, cluster::REPLICATION_MAX},
     security::{PrincipalRules, Rule},
 };
 use millpond_node::config::{DocumentConfig, MongoConfig, Security, TopicDefaults};
@@ -70,6 +70,9 @@ pub(super) struct Serve {
         value_name = "TIME"
     )]
     simulate_region_delay: Option<RegionDelay>,
+    /// Know only the cluster versions of the previous release; only for tests
+    #[arg(long, hide = true)]
+    simulate_previous_release: bool,
     /// Host name or address that clients use to connect [default: the address of --listen]
     #[arg(long, env = "MILLPOND_ADVERTISE", hide_env_values = true, value_name = "HOST")]
     advertise: Option<String>,
@@ -431,6 +434,7 @@ pub(super) struct Settings {
     pub(super) listen: SocketAddr,
     pub(super) mongo: MongoConfig,
     pub(super) region_delay: Duration,
+    pub(super) release: Release,
     pub(super) advertise: Option<String>,
     pub(super) join: Vec<String>,
     pub(super) replace: Option<u64>,
@@ -494,6 +498,11 @@ impl Serve {
                 listen: self.mongo_listen.or(file.mongo_listen),
                 test_commands: self.enable_test_commands
                     || file.enable_test_commands.unwrap_or(false),
+            },
+            release: if self.simulate_previous_release {
+                Release::previous()
+            } else {
+                Release::current()
             },
             region_delay: self
                 .simulate_region_delay

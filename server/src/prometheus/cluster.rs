@@ -10,7 +10,17 @@ type ItemColumn<T> = (&'static str, &'static str, fn(&T) -> u64);
 
 impl Cores {
     pub(super) fn replicas(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let list: [Column; 10] = [
+        let list: [Column; 12] = [
+            (
+                "cluster_version",
+                "The cluster version, which decides the formats that are written",
+                |c| u64::from(c.cluster.version),
+            ),
+            (
+                "cluster_version_max",
+                "The newest cluster version that the node's release knows",
+                |c| u64::from(c.cluster.version_max),
+            ),
             ("learning", "1 while the node is catching up on cluster metadata", |c| {
                 u64::from(c.cluster.catching_up)
             }),

@@ -1,6 +1,7 @@
 //! Cluster tests with real processes and disks: membership changes, node failures and disk loss.
 
 mod join;
+mod upgrade;
 
 use crate::harness::{
     Cluster, Node,

@@ -159,8 +159,9 @@ impl Running {
         }
     }
 
-    /// Waits for the program to exit and asserts that it succeeded.
+    /// Closes the program's input, waits for it to exit, and asserts that it succeeded.
     pub(crate) fn finish(mut self) {
+        drop(self.child.0.stdin.take());
         self.wait_for_exit();
     }
 

@@ -45,6 +45,7 @@ export function Nodes({ cluster, extra = [] }) {
     ["Node", (node) => node.id],
     ["State", (node) => html`<${State} node=${node} />`],
     ["Address", (node) => `${node.host}:${node.port}${node.rack && ` in ${node.rack}`}`, "nowrap"],
+    ["Release", (node) => node.release || "–", "nowrap"],
     ["Replicas", (node) => count(node.replicas), "number"],
     ["Leads", (node) => count(node.isUp ? node.leads : null), "number"],
     ["Disk", (node) => html`<${Disk} node=${node} />`, "nowrap"],
@@ -155,6 +156,21 @@ function Moves() {
   <//>`;
 }
 
+/** What remains to be done of an upgrade, if one is under way. */
+function Upgrade({ cluster: { nodes, version } }) {
+  const newest = Math.max(...nodes.map((node) => node.versionMax));
+  if (newest <= version) return null;
+  const behind = nodes.filter((node) => node.versionMax < newest).length;
+  if (behind)
+    return html`<${Notice}>
+      An upgrade is under way: ${plural(behind, "node")} still to restart.
+    <//>`;
+  return html`<${Notice}>
+    All nodes run the new release. When you no longer need the way back, run
+    ${" "}<code>millpond cluster upgrade finalize</code>.
+  <//>`;
+}
+
 export function Cluster() {
   const state = useData((signal) => call("cluster", {}, signal), [], { isLive: true });
   const hasPeers = state.data?.nodes.length > 1;
@@ -170,9 +186,11 @@ export function Cluster() {
               "Without a leader": count(cluster.leaderless.count),
               "Under-replicated": count(cluster.underReplicated.count),
               "Leader of the catalog": cluster.controller ? `node ${cluster.controller}` : "none",
+              "Cluster version": cluster.version,
               Id: html`<code>${cluster.id}</code>`,
             }}
           />
+          <${Upgrade} cluster=${cluster} />
           <${Nodes} cluster=${cluster} extra=${extra} />
           ${
             hasPeers

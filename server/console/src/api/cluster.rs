@@ -33,6 +33,7 @@ pub(super) async fn describe(Caller(client): Caller) -> Result {
             "id": info.node_id, "host": info.host, "port": info.port, "rack": info.rack,
             "state": info.state, "isUp": health.up, "replicas": health.replicas,
             "leads": health.leads, "leadsWithOthers": health.leads_with_others, "disk": disk,
+            "release": info.release, "versionMax": info.version_max,
             "damaged": Vec::from_iter(health.damaged.iter().map(|it| &it.topic)),
         })
     };
@@ -42,7 +43,7 @@ pub(super) async fn describe(Caller(client): Caller) -> Result {
         json!({ "count": count, "topics": named })
     };
     Ok(Json(json!({
-        "id": cluster.cluster_id, "controller": cluster.meta_leader,
+        "id": cluster.cluster_id, "controller": cluster.meta_leader, "version": cluster.version,
         "partitions": cluster.partitions, "nodes": Vec::from_iter(cluster.nodes.iter().map(node)),
         "leaderless": summary(&cluster.leaderless),
         "underReplicated": summary(&cluster.under_replicated),

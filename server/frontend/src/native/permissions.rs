@@ -147,10 +147,16 @@ pub(super) fn check(
         }
         Kind::AlterQuota => cluster(AlterConfigs),
         Kind::ListQuotas => cluster(DescribeConfigs),
-        Kind::AlterUser | Kind::AlterAcls | Kind::AlterNode | Kind::Rebalance => cluster(Alter),
-        Kind::ListUsers | Kind::ListAcls | Kind::DescribeCluster | Kind::NodeReport => {
-            cluster(Describe)
-        }
+        Kind::AlterUser
+        | Kind::AlterAcls
+        | Kind::AlterNode
+        | Kind::Rebalance
+        | Kind::FinalizeUpgrade => cluster(Alter),
+        Kind::ListUsers
+        | Kind::ListAcls
+        | Kind::DescribeCluster
+        | Kind::NodeReport
+        | Kind::CanStop => cluster(Describe),
         Kind::NodeActivity => {
             let NodeActivity { group, .. } = read(meta)?;
             cluster(Describe)?;

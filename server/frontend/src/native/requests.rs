@@ -25,6 +25,8 @@ use millpond_metadata::{
     },
 };
 use millpond_node::{
+    can_stop::can_stop,
+    cluster_version,
     documents::Caller,
     meta::{Change, Changed},
     read::{Fetched, PARTITION_BYTES},
@@ -245,7 +247,9 @@ async fn execute_locally(
             )
         }
         Kind::DescribeCluster => reply(kind, core.describe_cluster().await),
-        Kind::NodeReport => reply(kind, core.report_node().await),
+        Kind::NodeReport => reply(kind, core.report_node(decode(kind, meta)?).await),
+        Kind::CanStop => reply(kind, can_stop(core, decode(kind, meta)?).await),
+        Kind::FinalizeUpgrade => reply(kind, cluster_version::finalize(core).await),
         Kind::Starts => reply(
             kind,
             core.apply_start_offsets(NodeId(conn.from_node.get()), decode(kind, meta)?).await,

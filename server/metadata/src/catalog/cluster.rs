@@ -367,6 +367,7 @@ impl Catalog {
     /// Plans the registration of a new node, or the update of the existing node `me`. Returns the
     /// node's id and the plan.
     pub fn plan_node(&self, me: Option<u64>, node: Node) -> Result<(u64, Plan), CatalogError> {
+        node.release.check(self.version)?;
         let nothing = |id| Ok((id, Plan { records: Vec::new(), topic: None }));
         let mut ids = self.ids;
         let mut written = Vec::new();
@@ -449,6 +450,7 @@ impl Catalog {
     /// The new node takes over the replicas one for one, and the lost node is removed once it has
     /// none. A retry returns the same id.
     pub fn plan_replacement(&self, lost: u64, node: Node) -> Result<(u64, Plan), CatalogError> {
+        node.release.check(self.version)?;
         let before = self.nodes.get(&lost).ok_or(CatalogError::UnknownNode { node: lost })?;
         if let Some((id, replacement)) =
             before.replaced_by.and_then(|id| Some((id, self.nodes.get(&id)?)))
@@ -475,7 +477,7 @@ impl Catalog {
                 .flat_map(|r| &mut r.wanted);
             wanted.filter(|r| r.node == lost).for_each(|r| *r = ids.replica_on(id));
             if moved != *topic {
-                written.push(records::topic(&moved));
+                written.push(records::topic(&moved, self.version));
             }
         }
         ids.epoch += 1;
@@ -597,7 +599,7 @@ impl Catalog {
         let mut step = Vec::new();
         for topic in self.topics().filter(|t| t.name != META) {
             let Some(healed) = self.healed(&mut ids, &mut load, topic) else { continue };
-            bytes += records::topic(&healed).value.map_or(0, |value| value.len());
+            bytes += records::topic(&healed, self.version).value.map_or(0, |value| value.len());
             if bytes > HEAL_BYTES_MAX && !step.is_empty() {
                 break;
             }
@@ -680,7 +682,8 @@ impl Catalog {
     }
 
     fn plan_topic_updates(&self, topics: impl Iterator<Item = Topic>, ids: Ids) -> Plan {
-        let mut written: Vec<Record> = topics.map(|topic| records::topic(&topic)).collect();
+        let mut written: Vec<Record> =
+            topics.map(|topic| records::topic(&topic, self.version)).collect();
         if !written.is_empty() {
             written.push(records::ids(Ids { epoch: ids.epoch + 1, ..ids }));
         }

@@ -273,7 +273,10 @@ impl Catalog {
     fn planned_generation(&self, topic: Topic) -> Plan {
         let topic = Topic { reopened: self.ids.topic, ..topic };
         let ids = Ids { topic: self.ids.topic + 1, ..self.ids };
-        Plan { records: vec![records::topic(&topic), records::ids(ids)], topic: Some(topic) }
+        Plan {
+            records: vec![records::topic(&topic, self.version), records::ids(ids)],
+            topic: Some(topic),
+        }
     }
 
     fn plan_rename(&self, rename: &Rename) -> Result<Plan, CatalogError> {
@@ -422,7 +425,8 @@ impl<'a> Moves<'a> {
     /// Adds the result of [`Self::renamed`].
     fn put(&mut self, old: &Topic, new: &Topic) {
         // The new record comes first and takes the groups, so that the tombstone drops none.
-        self.records.extend([records::topic(new), records::topic_tombstone(&old.name)]);
+        let renamed = records::topic(new, self.catalog.version);
+        self.records.extend([renamed, records::topic_tombstone(&old.name)]);
         self.ids.topic += 1;
     }
 

@@ -85,7 +85,10 @@ impl Catalog {
             return Ok(unchanged);
         }
         ids.epoch += 1;
-        Ok(Plan { records: vec![records::topic(&topic), records::ids(ids)], topic: Some(topic) })
+        Ok(Plan {
+            records: vec![records::topic(&topic, self.version), records::ids(ids)],
+            topic: Some(topic),
+        })
     }
 
     /// Fails if a plan for a client would make a replicated topic differ between regions.

@@ -161,6 +161,27 @@ pub enum CatalogError {
         /// The latest generation known to the cluster.
         known: u64,
     },
+    /// A node's release cannot take part in the cluster.
+    #[error(
+        "the cluster version is {version}, but the release of this node knows only versions \
+         {oldest} to {newest}"
+    )]
+    UnknownVersion {
+        /// The cluster version.
+        version: u32,
+        /// The oldest version that the release knows.
+        oldest: u32,
+        /// The newest version that the release knows.
+        newest: u32,
+    },
+    /// An upgrade cannot be finalized yet.
+    #[error("nodes {nodes:?} run a release that does not know cluster version {version}")]
+    NotUpgraded {
+        /// The newest version that another node knows.
+        version: u32,
+        /// The ids of the nodes.
+        nodes: Vec<u64>,
+    },
     /// The node still has replicas.
     #[error("node {node} has {replicas} replicas")]
     NodeInUse {
@@ -230,6 +251,8 @@ impl CatalogError {
             | Self::UnknownNode { .. }
             | Self::NodeRemoved { .. }
             | Self::StaleDisk { .. }
+            | Self::UnknownVersion { .. }
+            | Self::NotUpgraded { .. }
             | Self::NodeInUse { .. }
             | Self::LastNode { .. }
             | Self::BadAcl { .. }
@@ -263,6 +286,8 @@ impl CatalogError {
             | Self::UnknownNode { .. }
             | Self::NodeRemoved { .. }
             | Self::StaleDisk { .. }
+            | Self::UnknownVersion { .. }
+            | Self::NotUpgraded { .. }
             | Self::NodeInUse { .. }
             | Self::LastNode { .. }
             | Self::BadAcl { .. }
@@ -331,6 +356,18 @@ impl CatalogError {
                  directory to join again, and remove node {node} (millpond node decommission \
                  {node})"
             ),
+            Self::UnknownVersion { version, newest, .. } if version > newest => {
+                "start a newer release: a finalized upgrade cannot be undone".into()
+            }
+            Self::UnknownVersion { .. } => {
+                "upgrade one release at a time, and run `millpond cluster upgrade finalize` after \
+                 each"
+                    .into()
+            }
+            Self::NotUpgraded { .. } => {
+                "restart them with the new release, or decommission those that will not return"
+                    .into()
+            }
             Self::NodeInUse { .. } => {
                 "wait until they have moved (millpond node decommission)".into()
             }

@@ -10,7 +10,7 @@
 //!
 //! At startup the node replays `__meta` through [`Catalog::apply`] and ignores the effects. It then
 //! executes the result of [`Catalog::reconcile`] for each log directory, which completes changes
-//! interrupted by a crash between steps 2 and 4, and writes [`Catalog::plan_bootstrap`].
+//! interrupted by a crash between steps 2 and 4, and writes [`Catalog::plan_founding`].
 //!
 //! Invariants ([`Catalog::check`]): a group belongs to one partition; allocated ids are below the
 //! next free ones; `__meta` is group 1 in log directory 0 and is known before the first record is
@@ -39,7 +39,9 @@ mod setting_specs;
 pub mod settings;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 mod users;
+mod version;
 
 pub use account::{Account, AccountChange, RoleChange};
 pub use accounts::{ROLES_MAX, USER_DROPS_PER_CHANGE_MAX};
@@ -59,6 +61,7 @@ pub use quotas::{CLIENT_ID_BYTES_MAX, QUOTAS_MAX};
 pub use replicas::{Replica, Replicas};
 pub use settings::{DocumentFormat, DocumentSettings, TopicSettings};
 pub use users::CREDENTIALS_MAX;
+pub use version::{ClusterVersion, Release};
 
 use crate::{
     keyed::{BadRecord, Record},
@@ -301,6 +304,7 @@ pub struct Catalog {
     /// The initial members of the catalog's Raft group; empty while it is unreplicated.
     meta_first: Vec<Replica>,
     regions: Arc<Regions>,
+    version: ClusterVersion,
     ids: Ids,
 }
 
@@ -333,6 +337,7 @@ impl Catalog {
             nodes: BTreeMap::new(),
             meta_first: Vec::new(),
             regions: Arc::default(),
+            version: ClusterVersion::FIRST,
             ids: Ids {
                 group: FIRST_GROUP,
                 topic: 2,
@@ -396,7 +401,7 @@ impl Catalog {
 
     /// Plans the creation of `__consumer_offsets` if it is missing, with one partition per log
     /// directory.
-    pub fn plan_bootstrap(&self, log_dirs: u16) -> Plan {
+    fn plan_bootstrap(&self, log_dirs: u16) -> Plan {
         if self.topics.contains_key(OFFSETS) {
             return Plan { records: Vec::new(), topic: None };
         }
@@ -494,7 +499,7 @@ impl Catalog {
             // A request without effect must also make the delayed ones before it fail.
             return Ok(match request.as_of {
                 0 => Plan { records: Vec::new(), topic: Some(topic) },
-                _ => Self::planned_alter(topic, ids),
+                _ => self.planned_alter(topic, ids),
             });
         }
         let takes_replicas = request.replication != 0 || !request.placements.is_empty();
@@ -508,14 +513,17 @@ impl Catalog {
                 return Err(bad_insync(&topic.settings, why));
             }
         }
-        Ok(Self::planned_alter(topic, ids))
+        Ok(self.planned_alter(topic, ids))
     }
 
     /// Plans to write a topic in the next epoch.
-    fn planned_alter(mut topic: Topic, mut ids: Ids) -> Plan {
+    fn planned_alter(&self, mut topic: Topic, mut ids: Ids) -> Plan {
         ids.epoch += 1;
         topic.altered = ids.epoch;
-        Plan { records: vec![records::topic(&topic), records::ids(ids)], topic: Some(topic) }
+        Plan {
+            records: vec![records::topic(&topic, self.version), records::ids(ids)],
+            topic: Some(topic),
+        }
     }
 
     /// Plans the deletion of a plain topic and its records. A collection must be dropped instead.
@@ -593,6 +601,10 @@ impl Catalog {
             MetaRecord::Regions(regions) => {
                 self.regions = regions.into();
                 Ok(vec![Effect::Regions])
+            }
+            MetaRecord::Version(version) => {
+                self.version = version;
+                Ok(Vec::new())
             }
             MetaRecord::Node(id, node) => Ok(self.put_node(id, node)),
             MetaRecord::MetaFirst(first) => Ok(self.put_meta_first(first)),
@@ -739,7 +751,7 @@ impl Catalog {
         let partitions = self.new_partitions(&mut ids, replicas, &[], log_dirs);
         let topic = Topic { topic_id: ids.topic, partitions, ..topic };
         ids.topic += 1;
-        Self::planned_alter(topic, ids)
+        self.planned_alter(topic, ids)
     }
 
     /// Allocates new partitions across `log_dirs` log directories.

@@ -1,6 +1,6 @@
 //! A node as the catalog stores it.
 
-use super::DiskGeneration;
+use super::{DiskGeneration, Release};
 use serde::{Deserialize, Serialize};
 
 /// Administrative state of a node.
@@ -43,6 +43,9 @@ pub struct Node {
     /// replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_by: Option<u64>,
+    /// The release with which the node has last registered.
+    #[serde(default)]
+    pub release: Release,
 }
 
 impl Node {

@@ -10,7 +10,9 @@
 //!   departure/<id>   {"v":1,"namespace":"shop.drafts","uuid":"00ff","topic_id":3,"group":17,
 //!                     "arrival":null,"time":77,"is_exact":true,"fate":{"renamed":"shop.orders"}}
 //!   node/<id>        {"v":1,"host":"a.example","ip":"10.0.0.1","port":7400,"ports":[7401],
-//!                     "homes":1,"rack":"","meta":1,"state":"in"}
+//!                     "homes":1,"rack":"","meta":1,"state":"in",
+//!                     "release":{"name":"0.1.0","oldest":1,"newest":2}}
+//!   version          {"v":1,"cluster":2}
 //!   meta             {"v":1,"first":[[1,1]]}
 //!   regions          {"v":1,"state":{"cluster":77,"map":{..},"promised":{..},"accepted":null}}
 //!   quota/<client>   {"v":1,"produce_bytes_per_s":1000,"fetch_bytes_per_s":0}
@@ -34,6 +36,9 @@
 //! - `partitions` and `replicas` are indexed by partition number. A partition is
 //!   `[group, log directory]`, a replica `[id, node]`. `replicas` is omitted if all partitions are
 //!   unreplicated.
+//! - From cluster version 2, `now` is omitted if it equals `first`, and `wanted` if it equals
+//!   `now`.
+//! - `version` holds the cluster version. It is 1 without this record.
 //! - `attempt` is the idempotency token of the create request, if it had one.
 //! - `altered` is the epoch at which the topic got its name or was last altered.
 //! - The topic of a collection has `"v":2`, so that a node without a document store rejects it, and
@@ -56,9 +61,9 @@
 //! A record with an unknown version `v` is rejected.
 
 use super::{
-    Account, CatalogError, Collection, Departure, FOUNDER, Fate, Ids, LogDirId, META, Namespace,
-    Node, Partition, Quota, QuotaEntity, Renamed, Replica, Replicas, Sharding, Topic,
-    TopicSettings, regions::Regions,
+    Account, CatalogError, ClusterVersion, Collection, Departure, FOUNDER, Fate, Ids, LogDirId,
+    META, Namespace, Node, Partition, Quota, QuotaEntity, Renamed, Replica, Replicas, Sharding,
+    Topic, TopicSettings, regions::Regions,
 };
 use crate::{
     keyed::{BadRecord, Record},
@@ -93,6 +98,7 @@ pub(super) enum MetaRecord {
     Node(u64, Option<Node>),
     MetaFirst(Vec<Replica>),
     Regions(Box<Regions>),
+    Version(ClusterVersion),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -103,7 +109,7 @@ struct TopicValue {
     partitions: Vec<(u64, u16)>,
     settings: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    replicas: Vec<Option<Replicas>>,
+    replicas: Vec<Option<ReplicasValue>>,
     #[serde(default, skip_serializing_if = "is_none")]
     attempt: u64,
     #[serde(default, skip_serializing_if = "is_none")]
@@ -120,6 +126,40 @@ struct TopicValue {
     renamed: Option<(String, u64)>,
     #[serde(default, skip_serializing_if = "is_none")]
     reopened: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ReplicasValue {
+    first: Vec<Replica>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    now: Option<Vec<Replica>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    wanted: Option<Vec<Replica>>,
+}
+
+impl ReplicasValue {
+    fn new(Replicas { first, now, wanted }: &Replicas, version: ClusterVersion) -> Self {
+        let unless_same = |list: &Vec<Replica>, before: &Vec<Replica>| {
+            (version < ClusterVersion::SHORT_REPLICAS || list != before).then(|| list.clone())
+        };
+        Self {
+            first: first.clone(),
+            now: unless_same(now, first),
+            wanted: unless_same(wanted, now),
+        }
+    }
+
+    fn read(&self) -> Box<Replicas> {
+        let now = self.now.as_ref().unwrap_or(&self.first);
+        let wanted = self.wanted.as_ref().unwrap_or(now);
+        Box::new(Replicas { first: self.first.clone(), now: now.clone(), wanted: wanted.clone() })
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct VersionValue {
+    v: u32,
+    cluster: ClusterVersion,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -240,7 +280,7 @@ struct VersionOnly {
     v: u32,
 }
 
-pub(super) fn topic(topic: &Topic) -> Record {
+pub(super) fn topic(topic: &Topic, version: ClusterVersion) -> Record {
     let value = TopicValue {
         v: match &topic.collection {
             Some(collection) if collection.sharding.is_some() => SHARDED_VERSION,
@@ -254,7 +294,8 @@ pub(super) fn topic(topic: &Topic) -> Record {
         replicas: if topic.partitions.iter().all(|p| p.replicas.is_none()) {
             Vec::new()
         } else {
-            topic.partitions.iter().map(|p| p.replicas.as_deref().cloned()).collect()
+            let value = |replicas| ReplicasValue::new(replicas, version);
+            topic.partitions.iter().map(|p| p.replicas.as_deref().map(value)).collect()
         },
         attempt: topic.attempt,
         altered: topic.altered,
@@ -458,6 +499,11 @@ pub(super) fn regions(state: &Regions) -> Record {
     Record { key: Bytes::from_static(b"regions"), value: Some(json(&value)) }
 }
 
+pub(super) fn version(cluster: ClusterVersion) -> Record {
+    let value = VersionValue { v: VERSION, cluster };
+    Record { key: Bytes::from_static(b"version"), value: Some(json(&value)) }
+}
+
 /// Decodes one record.
 pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRecord> {
     let bad = |why: String| BadRecord::new(META, key, why);
@@ -539,13 +585,14 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
         }
         ("meta", Some(v)) => Ok(MetaRecord::MetaFirst(parse::<MetaValue>(key, v)?.first)),
         ("regions", Some(v)) => Ok(MetaRecord::Regions(parse::<RegionsValue<_>>(key, v)?.state)),
+        ("version", Some(v)) => Ok(MetaRecord::Version(parse::<VersionValue>(key, v)?.cluster)),
         ("login-secret", Some(v)) => {
             let secret: [u8; 32] = of_hex(&parse::<SecretValue>(key, v)?.secret)
                 .and_then(|bytes| bytes.try_into().ok())
                 .ok_or_else(|| bad("expected 64 hexadecimal digits".into()))?;
             Ok(MetaRecord::LoginSecret(FakeCredentials::new(&secret)))
         }
-        ("ids" | "login-secret", None) => Err(bad("unexpected tombstone".into())),
+        ("ids" | "login-secret" | "version", None) => Err(bad("unexpected tombstone".into())),
         _ => Err(bad("unknown key type".into())),
     }
 }
@@ -601,7 +648,7 @@ fn read_topic(
             .map(|(n, &(group, log_dir))| Partition {
                 group: GroupId(group),
                 log_dir: LogDirId(log_dir),
-                replicas: value.replicas.get(n).cloned().flatten().map(Box::new),
+                replicas: value.replicas.get(n).and_then(Option::as_ref).map(ReplicasValue::read),
             })
             .collect(),
         settings: defaults.with(value.settings.iter().map(|(n, v)| (n.as_str(), v.as_str())))?,

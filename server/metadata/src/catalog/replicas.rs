@@ -26,7 +26,7 @@ impl From<Replica> for (u64, u64) {
 }
 
 /// The replicas of a partition.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replicas {
     /// The initial members of the Raft group.
     pub first: Vec<Replica>,

@@ -393,7 +393,79 @@ fn node(port: u16) -> Node {
         state: NodeState::In,
         replaced_by: None,
         age: DiskGeneration::default(),
+        release: Release::current(),
     }
+}
+
+/// Registers a node that runs `release`.
+fn register(catalog: &mut Catalog, id: Option<u64>, release: Release) -> Result<(), CatalogError> {
+    let (_, plan) = catalog.plan_node(id, Node { release, ..node(7400) })?;
+    apply(catalog, &plan);
+    Ok(())
+}
+
+#[test]
+fn version_rises_once_all_nodes_know_it_and_then_excludes_older_releases()
+-> Result<(), CatalogError> {
+    let mut catalog = Catalog::new();
+    let founding = catalog.plan_founding(1, &Release::previous());
+    apply(&mut catalog, &founding);
+    register(&mut catalog, Some(1), Release::previous())?;
+    assert!(!catalog.plan_finalize()?.changes());
+    register(&mut catalog, None, Release::current())?;
+    assert!(!catalog.plan_founding(1, &Release::current()).changes());
+    let not_upgraded = |node| Err(CatalogError::NotUpgraded { version: 2, nodes: vec![node] });
+    assert_eq!(catalog.plan_finalize(), not_upgraded(1));
+    register(&mut catalog, Some(1), Release::current())?;
+    register(&mut catalog, Some(2), Release::previous())?;
+    assert_eq!(catalog.plan_finalize(), not_upgraded(2));
+    register(&mut catalog, Some(2), Release::current())?;
+    assert_eq!(catalog.version(), ClusterVersion(1));
+
+    let plan = catalog.plan_finalize()?;
+    apply(&mut catalog, &plan);
+    assert_eq!(catalog.version(), ClusterVersion(2));
+    assert!(!catalog.plan_finalize()?.changes());
+    let unknown = |oldest, newest| CatalogError::UnknownVersion { version: 2, oldest, newest };
+    for id in [None, Some(2)] {
+        assert_eq!(register(&mut catalog, id, Release::previous()), Err(unknown(1, 1)));
+    }
+    let replacement = Node { release: Release::previous(), ..node(7500) };
+    assert_eq!(catalog.plan_replacement(2, replacement), Err(unknown(1, 1)));
+    let (oldest, newest) = (ClusterVersion(3), ClusterVersion(4));
+    let too_new = Release { oldest, newest, ..Release::current() };
+    assert_eq!(register(&mut catalog, Some(2), too_new), Err(unknown(3, 4)));
+    Ok(())
+}
+
+#[test]
+fn lists_of_replicas_are_omitted_only_from_version_2() -> Result<(), CatalogError> {
+    for (founder, is_short) in [(Release::previous(), false), (Release::current(), true)] {
+        let mut catalog = Catalog::new();
+        let founding = catalog.plan_founding(1, &founder);
+        apply(&mut catalog, &founding);
+        for id in [Some(1), None, None] {
+            register(&mut catalog, id, Release::current())?;
+        }
+        let plan = catalog.plan_create(&create("t", 1, &[]), 1)?;
+        let text = String::from_utf8_lossy(plan.records[0].value.as_deref().unwrap_or_default());
+        assert_eq!([r#""now""#, r#""wanted""#].map(|it| text.contains(it)), [!is_short; 2]);
+        apply(&mut catalog, &plan);
+        assert_eq!(catalog.topic("t"), plan.topic.as_ref());
+        // The target differs from the current replicas, and then those from the first ones.
+        let plan = catalog.plan_alter(&AlterTopic { replication: 1, ..alter("t", 0, &[]) }, 1)?;
+        apply(&mut catalog, &plan);
+        assert_eq!(catalog.topic("t"), plan.topic.as_ref());
+        let partition =
+            |catalog: &Catalog| catalog.topic("t").expect("valid").partitions[0].clone();
+        let Partition { group, replicas, .. } = partition(&catalog);
+        let moving = *replicas.expect("replicated");
+        let plan = catalog.plan_moved(&[(group, moving.wanted.clone())]);
+        apply(&mut catalog, &plan);
+        let moved = Replicas { now: moving.wanted.clone(), ..moving };
+        assert_eq!(partition(&catalog).replicas, Some(Box::new(moved)));
+    }
+    Ok(())
 }
 
 fn cluster(nodes: u64) -> Catalog {

@@ -1,6 +1,6 @@
 //! The task on core 0 that reads committed metadata and has every local core apply it.
 
-use crate::{apply_metadata::ApplyError, core::Core, internal_topic};
+use crate::{apply_metadata::ApplyError, cluster_version, core::Core, internal_topic};
 use millpond_log::LogError;
 use millpond_metadata::{
     catalog::{Catalog, LogDirId, META, META_GROUP},
@@ -67,6 +67,7 @@ impl Core {
         if !self.persist_meta_commit().await {
             return;
         }
+        let version = self.catalog.borrow().version();
         for core in self.core_ids() {
             let (records, topics) = (records.clone(), topics.clone());
             let applied = self.at(core, move |core| async move {
@@ -79,6 +80,7 @@ impl Core {
                 return;
             }
         }
+        cluster_version::follow(self, version).await;
         tracing::debug!(
             epoch = self.catalog.borrow().epoch(),
             records = records.len(),
@@ -100,6 +102,7 @@ impl Core {
             Ok(end) => end,
             Err(failed) => self.rt.halt(&format!("the catalog cannot be read: {failed}")),
         };
+        let version = self.catalog.borrow().version();
         for core in self.core_ids() {
             let catalog = catalog.clone();
             let begun = self.at(core, move |core| async move {
@@ -116,6 +119,7 @@ impl Core {
                 return;
             }
         }
+        cluster_version::follow(self, version).await;
         self.meta_log.set_applied_end(end);
     }
 

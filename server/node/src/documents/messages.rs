@@ -116,7 +116,7 @@ proto_enums! {
 
 proto_structs! {
     Batch { 1: cursor, 2: time, 3: snapshot, 4: documents, 5: foreign, 6: resume_token; permit }
-    SentClosed { 1: topic_id, 2: generation, 3: closure }
+    Sent { 1: topic_id, 2: generation, 3: closure }
     GetMore { 1: id, 2: owner, 3: documents_max, 4: bytes_max, 5: time_left, 6: wait }
     Owner { 1: user, 2: session, 3: namespace }
 }
@@ -126,11 +126,11 @@ proto_newtypes!(CursorId);
 /// A [`CollectionChange`] as it is sent. Its own crate does not know the encoding.
 enum SentChange {
     Create { namespace: String, uuid: [u8; 16], options: Bytes, sharding: Option<(Bytes, u32)> },
-    Drop { all: Vec<SentClosed>, time: u64, ends_database: bool },
+    Drop { all: Vec<Sent>, time: u64, ends_database: bool },
     Purge(Vec<u64>),
     Reopen { topic_id: u64, generation: u64 },
-    Replace { old: SentClosed, by: u64, time: u64 },
-    Rename { source: SentClosed, to: String, replaced: Option<SentClosed>, attempt: u64, time: u64 },
+    Replace { old: Sent, by: u64, time: u64 },
+    Rename { source: Sent, to: String, replaced: Option<Sent>, attempt: u64, time: u64 },
     Alter { topic_id: u64, expected: Bytes, options: Bytes },
 }
 
@@ -199,7 +199,8 @@ impl Proto for CatalogChange {
     }
 }
 
-struct SentClosed {
+/// A [`Closed`] as it is sent.
+struct Sent {
     topic_id: u64,
     generation: u64,
     closure: SentClosure,
@@ -211,7 +212,7 @@ enum SentClosure {
     Needless,
 }
 
-impl From<Closed> for SentClosed {
+impl From<Closed> for Sent {
     fn from(Closed { topic_id, generation, closure }: Closed) -> Self {
         let closure = match closure {
             Closure::Complete => SentClosure::Complete,
@@ -222,8 +223,8 @@ impl From<Closed> for SentClosed {
     }
 }
 
-impl From<SentClosed> for Closed {
-    fn from(SentClosed { topic_id, generation, closure }: SentClosed) -> Self {
+impl From<Sent> for Closed {
+    fn from(Sent { topic_id, generation, closure }: Sent) -> Self {
         let closure = match closure {
             SentClosure::Complete => Closure::Complete,
             SentClosure::Partial => Closure::Partial,

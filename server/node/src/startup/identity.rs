@@ -1,8 +1,8 @@
-//! Node identity: the single-block `node` file of the data directory, written at the first start
-//! and when log directories are added.
+//! Node identity: the single-block `node` file of the data directory, written at the first start,
+//! when log directories are added, and when the cluster version rises.
 //!
 //! ```text
-//!   0  8  magic "MPNODE\0\0"     8  4  version 1     12  2  log dirs  14  2  zero
+//!   0  8  magic "MPNODE\0\0"     8  4  cluster version   12  2  log dirs   14  2  zero
 //!  16  8  cluster id           24  8  node id
 //!  32  4  CRC-32C of bytes 0 to 32, then zeros to 4096
 //! ```
@@ -10,6 +10,9 @@
 //! All fields are little-endian. The file is replaced atomically ([`super::atomic_file`]), and a
 //! log directory exists only if the file counts it. A data directory with log directories but
 //! without this file is rejected: a new identity would orphan its records.
+//!
+//! The layout is the same in every cluster version. A release that does not know the version stops
+//! here, before it opens any other file.
 
 use super::atomic_file;
 use crate::{
@@ -17,24 +20,27 @@ use crate::{
     shared::{Identity, StartFailed},
 };
 use bytes::BufMut;
-use millpond_metadata::catalog::FOUNDER;
+use millpond_metadata::catalog::{ClusterVersion, FOUNDER};
 use millpond_runtime::{IoError, Rt, Runtime, codec::Reader, limits::BLOCK_BYTES};
 use millpond_wire::messages::JoinReply;
 use std::path::{Path, PathBuf};
 
 const NAME: &str = "node";
 const MAGIC: &[u8; 8] = b"MPNODE\0\0";
-const VERSION: u32 = 1;
 const HEAD_BYTES: usize = 32;
 /// Maximum log directories per node.
 pub const LOG_DIRS_MAX: u16 = 1_024;
 
-/// Encodes the identity file.
+/// Encodes the identity file of a node that has not loaded its catalog yet.
 #[must_use]
 pub fn encode(identity: Identity) -> Vec<u8> {
+    encode_with(identity, ClusterVersion::FIRST)
+}
+
+fn encode_with(identity: Identity, version: ClusterVersion) -> Vec<u8> {
     let mut out = Vec::with_capacity(BLOCK_BYTES);
     out.put_slice(MAGIC);
-    out.put_u32_le(VERSION);
+    out.put_u32_le(version.0);
     out.put_u16_le(identity.log_dirs);
     out.put_u16_le(0);
     out.put_u64_le(identity.cluster_id);
@@ -51,7 +57,7 @@ pub fn has_magic(bytes: &[u8]) -> bool {
 }
 
 /// Decodes and validates the identity file.
-pub fn decode(bytes: &[u8]) -> Result<Identity, String> {
+pub fn decode(bytes: &[u8]) -> Result<(Identity, ClusterVersion), String> {
     let read = || {
         let mut reader = Reader::new(bytes);
         let head = (
@@ -73,13 +79,10 @@ pub fn decode(bytes: &[u8]) -> Result<Identity, String> {
     if crc32c::crc32c(&bytes[..HEAD_BYTES]) != crc {
         return Err("its checksum is wrong".into());
     }
-    if version != VERSION {
-        return Err(format!("it has version {version}, this is version {VERSION}"));
-    }
     if !(1..=LOG_DIRS_MAX).contains(&log_dirs) {
         return Err(format!("invalid number of log directories: {log_dirs}"));
     }
-    Ok(Identity { cluster_id, node_id, log_dirs })
+    Ok((Identity { cluster_id, node_id, log_dirs }, ClusterVersion(version)))
 }
 
 /// Loads the node's identity, or creates it at the first start.
@@ -102,8 +105,8 @@ pub async fn establish(
     };
     rt.create_dir_all(data).await.map_err(failed)?;
     let cores = u16::try_from(cores).unwrap_or(u16::MAX).min(LOG_DIRS_MAX);
-    let mut identity = match read(rt, data).await? {
-        Some(identity) => identity,
+    let (mut identity, version) = match read(rt, config).await? {
+        Some(found) => found,
         None => {
             let names = rt.list(data).await.map_err(failed)?;
             if names.iter().any(|name| name.starts_with("core-")) {
@@ -132,7 +135,9 @@ pub async fn establish(
             "adding log directories for new cores: new partitions will use all of them"
         );
         identity.log_dirs = cores;
-        atomic_file::replace(rt, data, NAME, encode(identity)).await.map_err(failed)?;
+        atomic_file::replace(rt, data, NAME, encode_with(identity, version))
+            .await
+            .map_err(failed)?;
     }
     Ok(identity)
 }
@@ -171,9 +176,13 @@ pub fn path(data: &Path) -> PathBuf {
     data.join(NAME)
 }
 
-/// Reads the node's identity; `None` if the file does not exist.
-pub(super) async fn read(rt: &Runtime, data: &Path) -> Result<Option<Identity>, StartFailed> {
-    let path = data.join(NAME);
+/// Reads the node's identity and its cluster version, which this release must know; `None` if the
+/// file does not exist.
+pub(super) async fn read(
+    rt: &Runtime,
+    config: &NodeConfig,
+) -> Result<Option<(Identity, ClusterVersion)>, StartFailed> {
+    let path = config.data.join(NAME);
     let failed = |why: String| {
         StartFailed::new(
             format!("cannot read {}", path.display()),
@@ -182,7 +191,37 @@ pub(super) async fn read(rt: &Runtime, data: &Path) -> Result<Option<Identity>, 
         )
     };
     let bytes = atomic_file::read(rt, &path).await.map_err(|e| failed(e.to_string()))?;
-    bytes.map(|bytes| decode(&bytes)).transpose().map_err(failed)
+    let found = bytes.map(|bytes| decode(&bytes)).transpose().map_err(failed)?;
+    if let Some((_, version)) = found {
+        check_version(config, version)?;
+    }
+    Ok(found)
+}
+
+/// Fails if the cluster version is too new for the node's release. An old one may just be stale,
+/// and is refused when the node registers.
+pub(crate) fn check_version(
+    config: &NodeConfig,
+    version: ClusterVersion,
+) -> Result<(), StartFailed> {
+    config.release.check(version.max(config.release.oldest)).map_err(|error| {
+        StartFailed::new(format!("cannot use {}", config.data.display()), &error, error.advice())
+    })
+}
+
+/// Raises the cluster version in the file. A failure is only logged: the catalog also has the
+/// version, and the next start tries again.
+pub(crate) async fn save_version(rt: &Runtime, config: &NodeConfig, version: ClusterVersion) {
+    let saved = match read(rt, config).await {
+        Ok(Some((identity, before))) if before < version => {
+            let bytes = encode_with(identity, version);
+            atomic_file::replace(rt, &config.data, NAME, bytes).await.map_err(|e| e.to_string())
+        }
+        unchanged => unchanged.map(drop).map_err(|e| e.to_string()),
+    };
+    if let Err(why) = saved {
+        tracing::warn!(why, "failed to save the cluster version in the data directory");
+    }
 }
 
 #[cfg(test)]

@@ -51,6 +51,9 @@ fn expected_node_info(config: &NodeConfig, identity: Option<Identity>, cores: us
         state: "in".into(),
         disk_generation: 0,
         start: 0,
+        release: config.release.name.clone(),
+        version_min: config.release.oldest.0,
+        version_max: config.release.newest.0,
     }
 }
 
@@ -248,6 +251,7 @@ impl Core {
             state: NodeState::In,
             age: self.shared.disk_generation(),
             replaced_by: None,
+            release: self.config.release.clone(),
         }
     }
 

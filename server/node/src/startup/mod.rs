@@ -162,6 +162,8 @@ pub async fn load_catalog(
     })
     .await?;
     check_disk_generation(core, &catalog)?;
+    identity::check_version(&core.config, catalog.version())?;
+    identity::save_version(&core.rt, &core.config, catalog.version()).await;
     let lost = |_| {
         StartFailed::new(
             "cannot continue startup",
@@ -191,7 +193,8 @@ pub async fn load_catalog(
             StartFailed::new("cannot create the internal topics", failure.message, failure.advice)
         };
         let term = core.ensure_meta_leader().await.map_err(failed)?;
-        let plan = core.catalog.borrow().plan_bootstrap(core.identity.log_dirs);
+        let plan =
+            core.catalog.borrow().plan_founding(core.identity.log_dirs, &core.config.release);
         core.commit_plan(plan, term).await.map_err(failed)?;
     }
     for id in core.core_ids() {

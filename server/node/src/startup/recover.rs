@@ -50,7 +50,7 @@ pub async fn recover(
             "give the data directory of a node: --data DIR",
         )
     };
-    let node = identity::read(rt, &config.data).await?.ok_or_else(nothing)?;
+    let (node, _) = identity::read(rt, config).await?.ok_or_else(nothing)?;
     let (mut catalog, mut all) = (Catalog::new(), Vec::new());
     for log_dir in 0..node.log_dirs {
         let dir = config.data.join(log_dir_name(log_dir));

@@ -99,6 +99,8 @@ async fn take_snapshot(core: &Rc<Core>) -> CoreSnapshot {
     snapshot.cluster.catching_up = core.lifecycle.is_catching_up();
     (snapshot.cluster.clock_error_ms, snapshot.cluster.clock_uncertain) =
         (core.clock.error_ms(), core.clock.expiry_ms().is_none());
+    snapshot.cluster.version = core.catalog.borrow().version().0;
+    snapshot.cluster.version_max = core.config.release.newest.0;
     snapshot.cluster.counters = raft_counters(&core.log_dirs.replica_counters());
     snapshot.cluster.peers = peer_stats(core);
     snapshot.region = region_snapshot(core);

@@ -37,6 +37,7 @@ pub(crate) fn config() -> NodeConfig {
         documents: crate::config::DocumentConfig::default(),
         verify_every: None,
         region_delay: std::time::Duration::ZERO,
+        release: millpond_metadata::catalog::Release::current(),
         connections_max: 10,
         mongo: Default::default(),
         security: crate::config::Security::default(),

@@ -8,6 +8,10 @@ pub const PEERS_MAX: usize = 256;
 pub struct ClusterSnapshot {
     /// Whether the node is still catching up on cluster metadata.
     pub catching_up: bool,
+    /// The cluster version, as far as the core has applied the catalog.
+    pub version: u32,
+    /// The newest cluster version that the node's release knows.
+    pub version_max: u32,
     /// How far the clock of this node differs from the cluster's, in milliseconds.
     pub clock_error_ms: u64,
     /// Whether the cluster time is uncertain.

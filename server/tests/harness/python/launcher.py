@@ -10,23 +10,23 @@ LOG_LINES_MAX = 100
 
 
 class Server:
-    """A node with one core, which listens on `port` and on the next one.
+    """A node that listens on `port`, and on one further port for each core.
 
     Its data and its log are in `directory`, which is also its working directory. As a context
     manager it runs for the block, and prints the end of its log if the block fails.
     """
 
-    def __init__(self, program, directory, port, *options, memory="1GiB"):
+    def __init__(self, program, directory, port, *options, memory="1GiB", cores=1):
         self.program, self.directory = Path(program).resolve(), Path(directory).resolve()
         self.address = f"127.0.0.1:{port}"
         self.data, self.log = self.directory / str(port), self.directory / f"{port}.log"
-        self.options = ["--memory", memory, *options]
+        self.options = ["--memory", memory, "--cores", str(cores), *options]
         self.process = None
 
     def start(self):
         """Returns when the node has printed its addresses. A restart keeps the data and the log."""
         command = [self.program, "serve", "--data", self.data, "--listen", self.address]
-        command += ["--json", "--http", "off", "--cores", "1", "--no-pin", *self.options]
+        command += ["--json", "--http", "off", "--no-pin", *self.options]
         output = self.log.with_suffix(".json")
         with open(output, "w") as stdout, open(self.log, "a") as stderr:
             self.process = subprocess.Popen(

@@ -174,12 +174,29 @@ fn corrupt_identity_is_reported_and_not_modified() {
     flipped[20] ^= 1;
     assert_eq!(why(flipped), "its checksum is wrong");
     let mut later = good.clone();
-    later[8] = 2;
-    assert_eq!(why(sealed(later)), "it has version 2, this is version 1");
+    later[8] = 99;
+    assert!(why(sealed(later)).starts_with("the cluster version is 99, but the release"));
     let log_dirs = |log_dirs: u16| encode(Identity { log_dirs, ..IDENTITY });
     assert_eq!(why(log_dirs(0)), "invalid number of log directories: 0");
     assert_eq!(why(log_dirs(LOG_DIRS_MAX + 1)), "invalid number of log directories: 1025");
     assert_ne!(why(Vec::new()), "", "an empty file");
+}
+
+#[test]
+fn cluster_version_only_rises_and_outlasts_new_log_directories() {
+    let sim = Sim::new(1);
+    established(&sim, 1).expect("a first start");
+    let save = |version| {
+        let saved = sim.block_on(NODE, move |rt| async move {
+            save_version(&rt, &config(), version).await;
+            read(&rt, &config()).await
+        });
+        saved.expect("the simulation completes").expect("readable").map(|(_, version)| version)
+    };
+    let newest = config().release.newest;
+    assert_eq!(save(newest), Some(newest));
+    established(&sim, 2).expect("the file is rewritten");
+    assert_eq!(save(ClusterVersion::FIRST), Some(newest));
 }
 
 #[test]
@@ -200,7 +217,7 @@ proptest! {
         let identity = Identity { cluster_id, node_id, log_dirs };
         let bytes = encode(identity);
         prop_assert!(bytes.len() == BLOCK_BYTES && has_magic(&bytes));
-        prop_assert_eq!(decode(&bytes), Ok(identity));
+        prop_assert_eq!(decode(&bytes), Ok((identity, ClusterVersion::FIRST)));
     }
 
     #[test]

@@ -1,0 +1,73 @@
+//! The cluster version: which records, files and messages the nodes may write.
+//!
+//! A release knows its own version and the one before, and writes only what the cluster's version
+//! allows. So it can replace the previous release node by node, and be replaced by it again, until
+//! an operator *finalizes* the upgrade. That raises the version, for good. Every registered node
+//! always knows the cluster's version.
+//!
+//! To change a format: add a constant, make it the newest version of [`Release::current`], write
+//! the new format only if `Catalog::version` has reached it, and list it in `docs/format.md`.
+
+use super::CatalogError;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A set of formats. A higher number is a later one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ClusterVersion(pub u32);
+
+impl ClusterVersion {
+    /// The version of a catalog that records none.
+    pub const FIRST: Self = Self(1);
+    /// The record of a topic omits the lists of replicas that repeat another.
+    pub const SHORT_REPLICAS: Self = Self(2);
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The software that a node runs, and the cluster versions that it knows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    /// Such as `0.1.0`; empty if the node did not register one.
+    pub name: String,
+    /// The oldest version that it can read and write.
+    pub oldest: ClusterVersion,
+    /// The version of the clusters that it creates or finalizes.
+    pub newest: ClusterVersion,
+}
+
+/// The release of a node that has registered none.
+impl Default for Release {
+    fn default() -> Self {
+        Self { name: String::new(), oldest: ClusterVersion::FIRST, newest: ClusterVersion::FIRST }
+    }
+}
+
+impl Release {
+    /// Returns the release of this program.
+    #[must_use]
+    pub fn current() -> Self {
+        let name = env!("CARGO_PKG_VERSION").into();
+        Self { name, oldest: ClusterVersion::FIRST, newest: ClusterVersion::SHORT_REPLICAS }
+    }
+
+    /// For tests: returns a release that does not know the newest version yet.
+    #[must_use]
+    pub fn previous() -> Self {
+        let current = Self::current();
+        Self { name: "previous".into(), newest: ClusterVersion(current.newest.0 - 1), ..current }
+    }
+
+    /// Fails unless this release can take part in a cluster of `version`.
+    pub fn check(&self, version: ClusterVersion) -> Result<(), CatalogError> {
+        let Self { oldest, newest, .. } = *self;
+        if (oldest..=newest).contains(&version) {
+            return Ok(());
+        }
+        Err(CatalogError::UnknownVersion { version: version.0, oldest: oldest.0, newest: newest.0 })
+    }
+}
