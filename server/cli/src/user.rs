@@ -35,7 +35,7 @@ terminal prompts for it. The server receives SCRAM keys that are derived from
 the password, not the password.
 
 A new user has no rights until it gets a role or an ACL, or the server names it
-with --crate-user.")]
+with --super-user.")]
 pub(crate) struct Create {
     /// User name
     name: String,
