@@ -11,7 +11,10 @@ use std::{
 
 use millpond_bson::{Document, DocumentRef, Str, Timestamp, Value, ValueRef, compare_with, key};
 
-use crate::{Code, Collator, Error, Result, error::fail, metadata::Metadata, request::Mailbox};
+use crate::{
+    Code, Collator, Error, Result, dependencies::Uses, error::fail, metadata::Metadata,
+    request::Mailbox,
+};
 
 /// The work for one document: enough for some passes over the largest document.
 const STEPS_MAX: u64 = 64 << 20;
@@ -63,8 +66,8 @@ pub struct Context {
     random_state: Cell<u64>,
     /// The value of `random_state` when the last evaluation began.
     first_random_state: Cell<u64>,
-    /// Whether anything that was parsed with this context draws random numbers.
-    has_random: Cell<bool>,
+    /// What the specifications use that were parsed with this context.
+    uses: Cell<Uses>,
     effort: Cell<Effort>,
     steps: Cell<u64>,
     /// The value of `steps` when the running evaluation began.
@@ -129,6 +132,7 @@ impl Context {
             is_checking: true,
             search_indexes: None,
             metadata: Metadata::default(),
+            uses: Cell::default(),
             steps: Cell::new(0),
             began_at: Cell::new(None),
             reserved_bytes: Cell::new(0),
@@ -278,13 +282,22 @@ impl Context {
         (self.random() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    /// Notes that what is being parsed draws random numbers.
-    pub(crate) fn note_random(&self) {
-        self.has_random.set(true);
+    /// Notes what the specification uses that is being parsed.
+    pub(crate) fn note(&self, uses: Uses) {
+        self.uses.set(self.uses.get() | uses);
     }
 
-    pub(crate) fn has_random(&self) -> bool {
-        self.has_random.get()
+    /// Returns all that was [noted](Self::note).
+    pub(crate) fn uses(&self) -> Uses {
+        self.uses.get()
+    }
+
+    /// Runs `parse`, and also returns what it has noted.
+    pub(crate) fn noting<T>(&self, parse: impl FnOnce() -> T) -> (T, Uses) {
+        let before = self.uses.take();
+        let (parsed, own) = (parse(), self.uses.get());
+        self.note(before);
+        (parsed, own)
     }
 
     /// Calls `evaluate` with the random numbers of `seed`, and then continues the former ones.
@@ -440,6 +453,12 @@ impl Context {
             self.require_full_effort()?;
         }
         add_bytes(&self.reserved_bytes, bytes, RESERVED_BYTES_MAX, "the parsed query")
+    }
+
+    /// Runs `parse`, whose result replaces a parsed form of about the same size.
+    pub(crate) fn in_reserved_memory<T>(&self, parse: impl FnOnce() -> Result<T>) -> Result<T> {
+        let before = self.reserved_bytes.get();
+        parse().inspect(|_| self.reserved_bytes.set(before))
     }
 }
 

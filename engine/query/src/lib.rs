@@ -12,7 +12,8 @@
 //! | `request` | the subqueries and temporary blocks that stages request from their caller |
 //! | `resume_token` | positions in change streams |
 //! | `metadata` | the scores of the current document, which `$meta` reads |
-//! | `collation`, `context`, `path`, `pattern` | string order, budgets, dotted paths, regexes |
+//! | `path`, `dependencies` | dotted paths; the fields and the state that a specification reads |
+//! | `collation`, `context`, `pattern` | string order, budgets, regexes |
 //! | `sort`, `distinct`, `storage` | sort keys, distinct values, the rules for stored documents |
 //! | `expression` | aggregation expressions |
 //! | `text` | text indexes and `$text` |
@@ -21,13 +22,14 @@
 //! | `vector` | vector indexes and `$vectorSearch` |
 //! | `index` | specifications of indexes, and the keys of a document |
 //! | `plan` | the indexes and keys that a query can read |
-//! | `pipeline` | aggregation stages |
+//! | `pipeline` | aggregation stages; the plan of a query, and its rules |
 //! | `update` | replacements, update operators, pipeline updates, upserts |
 
 mod argument;
 mod code;
 mod collation;
 mod context;
+mod dependencies;
 mod distinct;
 mod error;
 mod expression;
@@ -53,6 +55,7 @@ pub mod vector;
 pub use code::Code;
 pub use collation::Collator;
 pub use context::{Context, Effort};
+pub use dependencies::Fields;
 pub use distinct::Distinct;
 pub use error::{Error, Result};
 pub use expression::{Expression, bind_variables};

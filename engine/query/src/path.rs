@@ -37,6 +37,11 @@ impl Path {
         &self.0
     }
 
+    /// Returns the first name, which is that of a top-level field.
+    pub fn top(&self) -> &Str {
+        &self.0[0]
+    }
+
     /// Returns whether this is the path `_id`.
     pub fn is_id(&self) -> bool {
         matches!(self.parts(), [name] if name == "_id")

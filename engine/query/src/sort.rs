@@ -9,7 +9,7 @@ use millpond_bson::{
 };
 
 use crate::{
-    Code, Context, Path, Result,
+    Code, Context, Fields, Path, Result,
     argument::lenient_integer,
     error::fail,
     metadata::{SCORE, TEXT_SCORE, VECTOR_SCORE},
@@ -80,6 +80,19 @@ impl Sort {
     /// Returns the fields, the most significant first.
     pub fn fields(&self) -> &[(Path, Direction)] {
         &self.fields
+    }
+
+    /// Returns the argument of a `$sort` with these fields.
+    pub fn to_spec(&self) -> Document {
+        let field = |(path, direction): &(Path, Direction)| {
+            (path.parts().join(&b'.'), if *direction == Direction::Ascending { 1 } else { -1 })
+        };
+        self.fields.iter().map(field).collect()
+    }
+
+    /// Adds the fields that the order depends on.
+    pub(crate) fn add_reads(&self, fields: &mut Fields) {
+        self.fields.iter().for_each(|(path, _)| fields.insert_path(path));
     }
 
     /// Leaves out the scores that the stages before the sort do not provide, or fails for them.

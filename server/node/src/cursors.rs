@@ -15,7 +15,7 @@ mod tests;
 pub use cursor::List;
 pub(crate) use cursor::{Cursor, Input, OpenSubquery, Scope, WORKING_BYTES};
 pub(crate) use position::Position;
-pub(crate) use scatter::{Order, Scatter};
+pub(crate) use scatter::Scatter;
 pub(crate) use spill::{BlockOperation, SpillFile, SpillJob};
 pub(crate) use stream::{Coverage, SharedShard, Stream, Tracker, check_shards};
 pub(crate) use table::{CursorId, CursorTable, Owner, not_found};

@@ -13,7 +13,7 @@
 //! - their options: [`options`], [`views`], [`capped`], [`expiry`]
 //! - indexes: [`indexes`] lists and changes them, [`sweep`] expires documents
 //! - writes: [`mod@write`]; [`output`], [`merge_key`] and [`staging`] for `$out` and `$merge`
-//! - reads: [`query`], [`planning`] and [`pushdown`] plan, [`batch`] executes, [`cursor`]
+//! - reads: [`query`] and [`planning`] plan, [`batch`] executes, [`cursor`]
 //!   continues, [`summaries`] reduces; [`subquery`] and [`spill`] serve the requests of stages
 //! - transactions: [`transaction`] starts and aborts, [`events`] and [`offsets`] add to one,
 //!   [`commit`] commits
@@ -48,14 +48,12 @@ mod output;
 mod planning;
 mod predecessors;
 mod projections;
-mod pushdown;
 mod query;
 mod reservation;
 mod resolve;
 mod retry;
 mod routing;
 mod search;
-mod selection;
 mod serve;
 mod sharding;
 mod spill;

@@ -5,11 +5,11 @@
 //! at a time, which bounds their memory. The pool may have a single thread, which the log needs
 //! too, so a pause of the same length follows each job.
 
-use millpond_query::{Code, Context, Effort, Error, Pipeline, Result};
+use millpond_query::{Code, Context, Effort, Error, Result, pipeline::ShardPipeline};
 use millpond_runtime::{Rt, Runtime, SchedulingClass};
 use millpond_shard::{
     CommitTime, Modify, Write,
-    evaluate::{self, Matcher, Plan},
+    evaluate::{self, Plan},
     planning::{Read, Selection},
     rules::Validator,
 };
@@ -51,13 +51,7 @@ impl Parsed for Read {
     }
 }
 
-impl Parsed for Pipeline {
-    fn context(&self) -> &Context {
-        self.context()
-    }
-}
-
-impl Parsed for Matcher {
+impl Parsed for ShardPipeline {
     fn context(&self) -> &Context {
         self.context()
     }

@@ -3,7 +3,7 @@
 use crate::{
     key::ShardKey,
     record::{Change, ChangeKind},
-    request::{Action, Image, Modify, ScanFilter, Step},
+    request::{Action, Image, Modify, Step},
     response::Outcome,
     time::CommitTime,
     transaction::TransactionId,
@@ -46,19 +46,6 @@ pub struct Matcher {
 }
 
 impl Matcher {
-    /// Parses the filter of a scan that reads at `time`.
-    pub fn for_scan(
-        scan: &ScanFilter,
-        time: CommitTime,
-        seed: u64,
-        effort: Effort,
-    ) -> Result<Self> {
-        let context = context(scan.variables.as_ref(), scan.now_ms, time, seed, effort)?;
-        // The router has accepted the filter. It may be that of a subquery, whose constants can fail
-        // in branches that no document takes.
-        Self::parse(&scan.filter, scan.collation.as_ref(), context.with_nesting(1))
-    }
-
     pub(crate) fn parse(
         filter: &Document,
         collation: Option<&Document>,

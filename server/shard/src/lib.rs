@@ -24,7 +24,8 @@
 //! - `ambiguous_paths`: the paths of an update event in which a number is a name
 //! - [`view`]: the changes as consumers of the collection's topic receive them
 //! - [`provenance`], [`shipping`]: how changes travel between regions
-//! - [`key`], [`ballot`], [`reduction`]: where the writes and reads of a sharded collection run
+//! - [`key`], [`ballot`]: where the writes and reads of a sharded collection run
+//! - [`stage_cache`]: the parsed stages of recent scans
 //! - [`version`]: versions of replicated documents, and how the states of two regions merge
 
 mod ambiguous_paths;
@@ -44,12 +45,12 @@ pub mod planning;
 pub mod proto;
 pub mod provenance;
 pub mod record;
-pub mod reduction;
 pub mod request;
 pub mod response;
 pub mod rules;
 pub mod session;
 pub mod shipping;
+pub mod stage_cache;
 pub mod state;
 mod stored;
 pub mod time;
@@ -62,7 +63,7 @@ pub use codec::Wire;
 pub use error::{Error, ErrorKind, Malformed};
 pub use request::{
     Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadChanges, ReadConcern,
-    Reduction, Request, Scan, ScanFilter, ShardId, Statement, Step, Write,
+    Request, Scan, ShardId, Statement, Step, Write,
 };
 pub use response::{Changed, Changes, Offer, Outcome, Planned, Response, Scanned, Totals, Written};
 pub use time::{CommitTime, HybridClock};

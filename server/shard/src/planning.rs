@@ -2,7 +2,7 @@
 
 use crate::{
     evaluate::{Matcher, Plan, context},
-    request::{PlanRequest, ScanFilter},
+    request::PlanRequest,
     time::CommitTime,
 };
 use millpond_bson::Document;
@@ -31,9 +31,10 @@ impl Read {
         seed: u64,
         effort: Effort,
     ) -> Result<Self> {
-        let ScanFilter { filter, collation, variables, now_ms } = &request.filter;
+        let PlanRequest { filter, collation, variables, now_ms, .. } = request;
         let context = context(variables.as_ref(), *now_ms, time, seed, effort)?;
-        // As in `Matcher::for_scan`, the filter may be that of a subquery.
+        // The router has accepted the filter. It may be that of a subquery, whose constants can fail
+        // in branches that no document takes.
         let context = context.with_search_indexes(Some(search_indexes)).with_nesting(1);
         let matcher = Matcher::parse(filter, collation.as_ref(), context)?;
         Ok(Self { matcher, sort: Sort::parse_find(&request.sort)?, request: request.clone() })

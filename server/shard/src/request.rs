@@ -11,6 +11,7 @@ use millpond_query::{
     KeyRange,
     filter::has_text,
     index::IndexId,
+    pipeline::ShardStages,
     plan::{Hint, Hints},
 };
 use millpond_runtime::Offset;
@@ -50,8 +51,6 @@ pub enum Operation {
     Plan(Box<PlanRequest>),
     /// Lists or changes the indexes.
     Indexes(IndexCommand),
-    /// Reads a page, and returns the results of a pipeline in place of its documents.
-    Reduce(Scan, Reduction),
     /// Lets the running writes and transactions end, and adds a [fence](crate::fence::Fence).
     /// Responds as `Stats` does, with the time of the fence.
     Close {
@@ -246,8 +245,8 @@ pub struct Scan {
     pub direction: Direction,
     /// [`crate::Scanned::resume_after`] of the previous page.
     pub resume_after: Option<Bytes>,
-    /// Leaves out the documents that do not match.
-    pub filter: Option<ScanFilter>,
+    /// The stages whose results take the place of the documents.
+    pub stages: Option<ShardStages>,
     /// The page ends at this many documents; 0 counts as 1.
     pub documents_max: u32,
     /// The page ends with the document that reaches this size.
@@ -264,7 +263,7 @@ pub enum Order {
     /// That of the keys in its ranges.
     #[default]
     Keys,
-    /// That of the inserts into a capped collection. The ranges and the filter are ignored.
+    /// That of the inserts into a capped collection. The ranges are ignored.
     Insertion,
     /// The same, without an end. The scan fails once the last document that it read is deleted.
     Tail,
@@ -276,7 +275,13 @@ pub struct PlanRequest {
     /// The argument of a `$vectorSearch`, which takes the place of filter, sort and hints.
     pub vector_search: Option<Document>,
     /// The condition on the documents.
-    pub filter: ScanFilter,
+    pub filter: Document,
+    /// The collation of the filter and the sort.
+    pub collation: Option<Document>,
+    /// The command's `let`.
+    pub variables: Option<Document>,
+    /// The value of `$$NOW`.
+    pub now_ms: i64,
     /// The order of the results; empty for any.
     pub sort: Document,
     /// What the client prescribes.
@@ -289,30 +294,6 @@ pub struct PlanRequest {
     pub concern: ReadConcern,
     /// Whether to describe the plans. The choice is then neither cached nor counted.
     pub explains: bool,
-}
-
-/// A pipeline through which a shard passes each page of a scan: see [`crate::reduction`].
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Reduction {
-    /// The stages.
-    pub stages: Vec<Document>,
-    /// Their collation.
-    pub collation: Option<Document>,
-    /// The value of `$$NOW`.
-    pub now_ms: i64,
-}
-
-/// A filter that the shard evaluates.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct ScanFilter {
-    /// The filter.
-    pub filter: Document,
-    /// Its collation.
-    pub collation: Option<Document>,
-    /// The command's `let`.
-    pub variables: Option<Document>,
-    /// The value of `$$NOW`, which is the same for all pages.
-    pub now_ms: i64,
 }
 
 /// The state that a read sees. No read sees an uncommitted change.

@@ -83,7 +83,7 @@ pub enum Offer {
 /// A page of a scan.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Scanned {
-    /// The matches. With a filter, there may be none although the scan is not finished.
+    /// The documents, or the results of the stages. There may be none before the scan is finished.
     pub documents: Vec<Document>,
     /// The key of the last document examined; `None` if the scan is finished.
     pub resume_after: Option<Bytes>,
@@ -93,6 +93,8 @@ pub struct Scanned {
     pub keys: u64,
     /// The time of the state that was read.
     pub time: CommitTime,
+    /// The number of results of each of [`crate::Scan::stages`].
+    pub stage_counts: Vec<u64>,
 }
 
 /// The response to a [`crate::PlanRequest`].

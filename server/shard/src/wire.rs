@@ -16,7 +16,7 @@ use crate::{
     record::Origin,
     request::{
         Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadChanges, ReadConcern,
-        Reduction, Request, Scan, ScanFilter, ShardId, Statement, Step, Write,
+        Request, Scan, ShardId, Statement, Step, Write,
     },
     response::{Changed, Changes, Offer, Outcome, Planned, Response, Scanned, Totals, Written},
     shipping::Shipped,
@@ -31,6 +31,7 @@ use millpond_bson::key::Direction;
 use millpond_query::{
     Code, Error as QueryError, KeyRange,
     index::IndexId,
+    pipeline::ShardStages,
     plan::{Access, Hint, Hints, IndexFilter, Leg},
 };
 
@@ -38,7 +39,7 @@ use millpond_query::{
 proto_enums! {
     Operation {
         1 => Write(1: write), 2 => Scan(1: scan), 3 => Stats(1: concern), 10 => Plan(1: query),
-        11 => Indexes(1: command), 16 => Reduce(1: scan, 2: reduction), 18 => Changes(1: request),
+        11 => Indexes(1: command), 18 => Changes(1: request),
         19 => Transaction(1: id, 2: command), 20 => Publish(1: batch), 21 => StableOffset,
         22 => AwaitTransactions, 23 => Close { 1: generation, 2: only_if_empty },
         24 => CheckUnexecuted { 1: retry_id, 2: first, 3: count },
@@ -69,11 +70,10 @@ proto_structs! {
     }
     Ballot { 1: time, 2: random }
     Scan {
-        1: index, 2: is_covered, 3: ranges, 4: direction, 5: resume_after, 6: filter,
+        1: index, 2: is_covered, 3: ranges, 4: direction, 5: resume_after, 6: stages,
         7: documents_max, 8: bytes_max, 9: concern, 10: order,
     }
-    ScanFilter { 1: filter, 2: collation, 3: variables, 4: now_ms }
-    Reduction { 1: stages, 2: collation, 3: now_ms }
+    ShardStages { 1: stages, 2: collation, 3: now_ms }
     KeyRange { 1: start, 2: end }
 }
 
@@ -90,7 +90,7 @@ proto_enums! {
 proto_structs! {
     Written { 1: time, 2: joined, 3: outcomes }
     Outcome { 1: count, 2: modified, 3: upserted, 4: document, 5: error, 6: offer }
-    Scanned { 1: time, 2: examined, 3: keys, 4: resume_after, 5: documents }
+    Scanned { 1: time, 2: examined, 3: keys, 4: resume_after, 5: documents, 6: stage_counts }
     Totals { 1: documents, 2: bytes }
 }
 
@@ -111,7 +111,7 @@ proto_enums! {
 proto_structs! {
     PlanRequest {
         1: vector_search, 2: filter, 3: sort, 4: hints, 5: outputs, 6: limit, 7: concern,
-        8: explains,
+        8: explains, 9: collation, 10: variables, 11: now_ms,
     }
     Planned { 1: time, 2: access, 3: plans }
     Hints { 1: hint, 2: min, 3: max }

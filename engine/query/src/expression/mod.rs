@@ -6,6 +6,7 @@
 //! Evaluation charges its work and its memory to the [`Context`], and fails when either is used up.
 //! It recurses over the expression, whose depth is limited, and not over computed values.
 
+mod analysis;
 pub(crate) mod calendar;
 mod format;
 mod operators;
@@ -20,14 +21,14 @@ mod tests;
 mod tree;
 pub(crate) mod writer;
 
-use millpond_bson::{Document, Value, ValueRef};
+use millpond_bson::{Document, Str, Value, ValueRef};
 
 pub(crate) use self::operators::DIVISION_BY_ZERO;
 use self::{
     parser::Parser,
     tree::{Node, Scope},
 };
-use crate::{Context, Result, error::fail};
+use crate::{Context, Fields, Result, error::fail};
 
 /// A compiled expression.
 #[derive(Clone, Debug)]
@@ -71,6 +72,23 @@ impl Expression {
     /// Returns whether the expression refers to the document or to one of its fields.
     pub fn reads_document(&self) -> bool {
         self.reads_document
+    }
+
+    /// Adds the fields of the document that the result depends on.
+    pub(crate) fn add_reads(&self, fields: &mut Fields) {
+        analysis::add_reads(&self.root, fields);
+    }
+
+    /// Returns false if the expression only compares fields, variables and constants.
+    pub(crate) fn may_fail(&self) -> bool {
+        analysis::may_fail(&self.root)
+    }
+
+    /// Returns paths with the constants that they equal wherever the expression is true.
+    pub(crate) fn equalities(&self) -> Vec<(&[Str], &Value)> {
+        let mut found = Vec::new();
+        analysis::add_equalities(&self.root, &mut found);
+        found
     }
 
     /// Returns the result if it is the same for all documents and not missing.

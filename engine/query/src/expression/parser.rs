@@ -10,7 +10,9 @@ use super::{
     tree::{self, Node, Operation, Operator, Prepared, Variable},
     writer,
 };
-use crate::{Context, Error, Path, Result, error::fail, path::check_field_name};
+use crate::{
+    Context, Error, Path, Result, dependencies::Uses, error::fail, path::check_field_name,
+};
 
 /// The number of parameters of `$dateFromParts`, which has the most.
 const PARAMETERS_MAX: usize = 11;
@@ -91,15 +93,23 @@ impl<'a> Parser<'a> {
                 return Ok(Node::Field(Variable::Root, path.into()));
             }
             b"REMOVE" => None,
-            b"NOW" => Some(ValueRef::DateTime(self.context.now_ms())),
-            b"CLUSTER_TIME" => Some(self.context.cluster_time().into()),
+            b"NOW" => {
+                self.context.note(Uses::NOW);
+                Some(ValueRef::DateTime(self.context.now_ms()))
+            }
+            b"CLUSTER_TIME" => {
+                self.context.note(Uses::ROUTER);
+                Some(self.context.cluster_time().into())
+            }
             b"USER_ROLES" | b"SEARCH_META" => return Err(Error::unsupported(format!("$${name}"))),
-            // Any value that is not constant can stand in, since this is never evaluated.
             _ if self.context.is_unbound(variable) => {
-                return Ok(Node::Field(Variable::Root, path.into()));
+                return Ok(Node::Field(Variable::Unbound, path.into()));
             }
             _ => match self.context.variable(variable) {
-                Some(value) => value.map(Value::view),
+                Some(value) => {
+                    self.context.note(Uses::ROUTER);
+                    value.map(Value::view)
+                }
                 None => fail!(17276, "Use of undefined variable: {name}"),
             },
         };
@@ -142,6 +152,8 @@ impl<'a> Parser<'a> {
         };
         if matches!(operator.name, "$literal" | "$const") {
             return Ok(literal(argument));
+        } else if operator.name == "$meta" {
+            self.context.note(Uses::METADATA);
         }
         let operands = self.operands(operator, argument)?;
         self.context.reserve(size_of::<Operation>() + size_of_val(operands.as_slice()))?;
@@ -169,7 +181,7 @@ impl<'a> Parser<'a> {
             Syntax::Switch => self.switch_operands(spec),
             Syntax::Literal => Ok(vec![literal(spec)]),
             Syntax::Random if fields_of(name, spec)?.is_empty() => {
-                self.context.note_random();
+                self.context.note(Uses::RANDOM);
                 Ok(Vec::new())
             }
             Syntax::Random => fail!(3040501, "{name} takes no arguments"),

@@ -48,6 +48,8 @@ impl Node {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Variable {
     Root,
+    /// A variable that has no value yet, in a nested pipeline that is only checked.
+    Unbound,
     /// Variable `index` of the scope that lies `distance` scopes further out.
     Local {
         distance: usize,
@@ -133,6 +135,7 @@ impl<'a> Scope<'a> {
     fn variable(&self, variable: Variable) -> Option<ValueRef<'a>> {
         match variable {
             Variable::Root => Some(self.root.into()),
+            Variable::Unbound => None,
             Variable::Local { distance, index } => {
                 let scope = std::iter::successors(Some(self), |scope| scope.outer).nth(distance);
                 scope.expect("the parser has resolved the variable").variables[index]

@@ -31,7 +31,7 @@ pub(crate) use self::{
     evaluate::Matcher,
     parse::{Parser, is_value_condition},
 };
-use crate::{Context, Result, metadata::TEXT_SCORE};
+use crate::{Context, Fields, Result, dependencies::Uses, metadata::TEXT_SCORE};
 
 /// The work up to which [`Filter::id_key`] examines a condition.
 const ID_KEY_STEPS_MAX: usize = 1000;
@@ -59,6 +59,7 @@ impl Filter {
         let has_text = has_text(spec.view())?;
         let root = Parser::new(context).filter(spec.view())?;
         if has_text {
+            context.note(Uses::TEXT);
             context.metadata().set_score(TEXT_SCORE, 0.0);
         }
         Ok(Self { root, is_collated: context.collator().is_some(), has_text, seed: None })
@@ -75,7 +76,7 @@ impl Filter {
     /// that a document can be matched more than once. `context` is the one that parsed the filter.
     #[must_use]
     pub fn repeatable(self, seed: u64, context: &Context) -> Self {
-        Self { seed: context.has_random().then_some(seed), ..self }
+        Self { seed: context.uses().has_any(Uses::RANDOM).then_some(seed), ..self }
     }
 
     /// Calls `evaluate` with the random numbers for `document`.
@@ -105,6 +106,33 @@ impl Filter {
     /// Returns the conditions.
     pub fn root(&self) -> &Node {
         &self.root
+    }
+
+    /// Returns the filter that also requires `others`, which were parsed with the same context.
+    pub(crate) fn and(mut self, others: impl Iterator<Item = Self>) -> Self {
+        let mut nodes = vec![self.root];
+        for other in others {
+            self.has_text |= other.has_text;
+            nodes.push(other.root);
+        }
+        Self { root: Node::all(nodes), ..self }
+    }
+
+    /// Adds the fields that the verdict depends on.
+    pub(crate) fn add_reads(&self, fields: &mut Fields) {
+        for leaf in self.root.leaves() {
+            match leaf {
+                Node::Field(path, _) => fields.insert_path(path),
+                Node::Expr(expression) => expression.add_reads(fields),
+                Node::Sample(_) => {}
+                _ => *fields = Fields::ALL,
+            }
+        }
+    }
+
+    /// Returns whether an `$expr` can refuse a document. Any filter can exceed a budget.
+    pub(crate) fn may_fail(&self) -> bool {
+        self.root.leaves().iter().any(|leaf| matches!(leaf, Node::Expr(it) if it.may_fail()))
     }
 
     /// Returns sorted, disjoint ranges that hold the `_id` key of every matching document.

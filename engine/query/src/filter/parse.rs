@@ -4,8 +4,8 @@ use millpond_bson::{DocumentRef, Number, StrRef, ValueRef};
 
 use super::{BitTest, Comparison, Node, Predicate, RegexTest, Schema, TypeSet, ValueSet};
 use crate::{
-    Code, Context, Error, Expression, Path, Pattern, Result, error::fail, path::is_operator,
-    text::TextSearch,
+    Code, Context, Error, Expression, Path, Pattern, Result, dependencies::Uses, error::fail,
+    path::is_operator, text::TextSearch,
 };
 
 /// Up to this length, `$all` searches for each of its values in turn.
@@ -111,7 +111,7 @@ impl<'a> Parser<'a> {
             Clause::Schema => Node::Schema(Schema::parse(argument, self.context)?),
             Clause::SampleRate => match argument.as_f64() {
                 Some(rate @ 0.0..=1.0) => {
-                    self.context.note_random();
+                    self.context.note(Uses::RANDOM);
                     Node::Sample(rate)
                 }
                 _ => fail!(Code::BAD_VALUE, "$sampleRate must be a number from 0 to 1"),

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     Code, Context, Error, Result, Sort,
+    dependencies::Uses,
     error::fail,
     expression::{
         syntax::{Signature, optional},
@@ -220,6 +221,7 @@ impl Input {
         }
         let inner = context.for_checking(&[])?;
         check(specs, &inner)?;
+        context.note(inner.uses() | Uses::ROUTER);
         context.charge(inner.work_done() as usize)?;
         context.reserve(size_of::<Self>() + 2 * specs.byte_len() + inner.reserved_bytes())?;
         if !is_ranked {

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
-use millpond_bson::{Document, Str, Value, ValueRef, doc};
+use millpond_bson::{Document, DocumentBuilder, Str, Value, ValueRef, doc};
 
 use super::{
-    accumulator::{Accumulator, State},
+    accumulator::{Accumulator, Kind, Order, State},
     bucket::Buckets,
     overflow::{Overflow, Postponed},
     ranking::check_memory,
 };
 use crate::{
-    Context, Error, Expression, Result,
+    Context, Error, Expression, Fields, Result,
     error::fail,
     expression::{
         DIVISION_BY_ZERO, syntax,
@@ -69,6 +69,40 @@ impl Group {
     pub(super) fn with_buckets(mut self, buckets: Buckets) -> Self {
         self.id.buckets = Some(buckets);
         self
+    }
+
+    /// Adds the fields that the groups depend on.
+    pub(super) fn add_reads(&self, fields: &mut Fields) {
+        self.id.expression.add_reads(fields);
+        for (_, Accumulator { kind, input }) in &self.fields {
+            input.add_reads(fields);
+            if let Kind::Select { order: Order::Sort(sort), .. } = kind {
+                sort.add_reads(fields);
+            }
+        }
+    }
+
+    /// Returns the argument of a `$group` for any part of the input, and that of a `$group` which
+    /// merges such results. Returns `None` if the groups depend on the order of the input.
+    pub(super) fn split(&self) -> Option<(Document, Document)> {
+        let (mut partial, mut merge) = (DocumentBuilder::new(), DocumentBuilder::new());
+        partial.append("_id", self.spec.get("_id").filter(|_| self.id.buckets.is_none())?);
+        merge.append("_id", "$_id");
+        for (index, (name, call)) in self.spec.iter().filter(|(name, _)| name != "_id").enumerate()
+        {
+            let (operator, input) = call.as_document()?.first()?;
+            let (first, input, second) = match operator.as_str()? {
+                "$count" => ("$sum", ValueRef::Int32(1), "$sum"),
+                "$sum" => ("$_partialSum", input, "$_mergeSums"),
+                "$avg" => ("$_partialSum", input, "$_mergeAverages"),
+                "$addToSet" => ("$addToSet", input, "$setUnion"),
+                same @ ("$min" | "$max") => (same, input, same),
+                _ => return None,
+            };
+            partial.append(format!("p{index}"), doc! {(first): input});
+            merge.append(name, doc! {(second): format!("$p{index}")});
+        }
+        Some((partial.finish(), merge.finish()))
     }
 
     pub(super) fn push(

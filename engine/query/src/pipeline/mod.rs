@@ -1,13 +1,18 @@
 //! Aggregation pipelines, which also execute `find`.
 //!
+//! A query is parsed once into a [`LogicalPlan`]. The [`Rules`] rewrite that, and divide it into a
+//! [`PhysicalPlan`]. A [`ShardPipeline`] runs the part for the shards, and a [`Pipeline`] the rest.
+//!
 //! The caller pushes documents and calls [`Pipeline::step`] until it returns [`Step::Done`]. One
 //! document moves at a time, from one stage to the next. Between two moves all state is in the
 //! pipeline, so it can pause there, and the stack does not grow with the number of stages.
 
 mod accumulator;
+mod at_shard;
 mod bucket;
 mod bucket_auto;
 mod change_stream;
+mod counts;
 mod densify;
 mod facet;
 mod fill;
@@ -17,13 +22,16 @@ mod group;
 mod join;
 mod keyed;
 mod large;
+mod logical;
 mod options;
+mod outline;
 mod overflow;
 mod parse;
+mod physical;
 mod progress;
 mod ranking;
 mod redact;
-mod rewrite;
+mod rules;
 mod runs;
 mod scores;
 mod search;
@@ -39,27 +47,31 @@ mod window;
 
 use std::collections::VecDeque;
 
-use millpond_bson::{ArrayRef, DOCUMENT_BYTES_MAX, Document, key::Direction};
+use millpond_bson::{ArrayRef, DOCUMENT_BYTES_MAX, Document};
 
 pub use self::{
+    at_shard::ShardPipeline,
     change_stream::{ChangeStream, ImageMode},
+    counts::{StageCounts, Work},
+    logical::{IdSelection, LogicalPlan, LogicalStage, ScanPlan},
+    outline::{Outline, PlanCounts},
     parse::Find,
-    rewrite::{with_early_filters, with_implied_conditions},
+    physical::{Layout, MergeOrder, PhysicalPlan, ScanOrder, ShardStages},
+    rules::Rules,
     sink::{Merge, Sink, Target, WhenMatched, WhenNotMatched},
     source::{CollStats, CurrentOp, ListLocalSessions, Source, User},
     transform::UpdatePipeline,
 };
 use self::{
-    parse::Plan,
+    counts::Tally,
     progress::Progress,
     runs::Spool,
     stage::{Flow, Stage},
 };
 use crate::{
-    Context, Error, Filter, Result, Sort,
+    Context, Error, Result,
     error::fail,
     request::{Request, Requester, Response},
-    vector::VectorSearch,
 };
 
 /// The memory that the stages may hold, unless [`Pipeline::set_memory_limit`] is called.
@@ -103,6 +115,7 @@ pub struct Pipeline {
     stage_bytes_max: usize,
     /// The work that was done at the last pause.
     yielded_at: u64,
+    tally: Tally,
 }
 
 #[derive(Debug, Default)]
@@ -113,17 +126,30 @@ struct Input {
 }
 
 impl Pipeline {
-    /// Parses the stages of `aggregate`, of which there are at most 1000.
+    /// Parses and plans the stages of an `aggregate` whose caller pushes the whole input.
     pub fn parse(stages: ArrayRef<'_>, context: Context) -> Result<Self> {
-        Ok(Self::new(Plan::aggregate(stages, &context)?, context))
+        let plan = LogicalPlan::aggregate(stages, &context)?;
+        Ok(Self::new(Rules::ALL.unstored(plan, &context)?, context))
     }
 
-    /// Builds the pipeline for `find`.
+    /// Parses and plans a `find` whose caller pushes the whole input.
     pub fn find(find: &Find, context: Context) -> Result<Self> {
-        Ok(Self::new(Plan::find(find, &context)?, context))
+        let plan = LogicalPlan::find(find, &context)?;
+        Ok(Self::new(Rules::ALL.unstored(plan, &context)?, context))
     }
 
-    fn new(Plan { source, stages, sink }: Plan, context: Context) -> Self {
+    /// Like [`Self::new`], for a caller that reads the [counts](Self::counts).
+    pub fn counting(plan: PhysicalPlan, context: Context) -> Self {
+        let tally = Tally::new(plan.at_router.iter().map(|stage| stage.operators.len()));
+        Self { tally, ..Self::new(plan, context) }
+    }
+
+    /// Starts the router's part of a plan, with the context that parsed it.
+    pub fn new(
+        PhysicalPlan { source, at_router, sink, .. }: PhysicalPlan,
+        context: Context,
+    ) -> Self {
+        let stages: Vec<_> = at_router.into_iter().flat_map(|stage| stage.operators).collect();
         Self {
             input: Input { is_closed: source == Source::Documents, ..Input::default() },
             stage_bytes: stages.iter().map(Stage::memory_bytes).sum(),
@@ -136,6 +162,7 @@ impl Pipeline {
             ended: 0,
             stage_bytes_max: MEMORY_BYTES_DEFAULT,
             yielded_at: 0,
+            tally: Tally::default(),
         }
     }
 
@@ -154,57 +181,10 @@ impl Pipeline {
         self.sink.as_ref()
     }
 
-    /// Returns a filter by which the caller may narrow its scan. The pipeline applies it as well.
-    pub fn leading_filter(&self) -> Option<&Filter> {
-        match self.stages.first()? {
-            Stage::Match(filter) => Some(filter),
-            _ => None,
-        }
-    }
-
-    /// Returns the leading `$vectorSearch`. It needs only the best documents of each shard.
-    pub fn vector_search(&self) -> Option<&VectorSearch> {
-        match self.stages.first()? {
-            Stage::Nearest(search) => Some(search),
-            _ => None,
-        }
-    }
-
-    /// Removes a sort by `_id` that only filters precede. The caller must then push the collection
-    /// in the returned direction. Call this before the first push.
-    pub fn take_id_order(&mut self) -> Option<Direction> {
-        let direction = self.leading_sort()?.id_direction(&self.context)?;
-        self.remove_leading_sort();
-        Some(direction)
-    }
-
-    /// Returns a sort of the collection that only filters precede.
-    pub fn leading_sort(&self) -> Option<&Sort> {
-        match self.stages.iter().find(|stage| !matches!(stage, Stage::Match(_)))? {
-            Stage::Sort(sort, ..) if self.source == Source::Collection => Some(sort),
-            _ => None,
-        }
-    }
-
-    /// Removes the [leading sort](Self::leading_sort). The caller must then push the collection in
-    /// its order. Call this before the first push.
-    pub fn remove_leading_sort(&mut self) {
-        let filters = self.stages.iter().take_while(|it| matches!(it, Stage::Match(_))).count();
-        if self.leading_sort().is_some() {
-            self.stages.remove(filters);
-        }
-    }
-
-    /// Returns how many matches of the leading filters are needed, in the order of the leading sort.
-    pub fn match_limit(&self) -> Option<u64> {
-        let filters = self.stages.iter().take_while(|it| matches!(it, Stage::Match(_))).count();
-        stage::demand(&self.stages[filters + usize::from(self.leading_sort().is_some())..])
-    }
-
     /// Returns how many more documents are needed, if all of them pass the leading filters.
     pub fn input_limit(&self) -> Option<u64> {
         let index = self.stages.iter().position(|stage| !matches!(stage, Stage::Match(_)))?;
-        stage::demand(&self.stages[index..])
+        stage::demand(self.stages[index..].iter())
     }
 
     /// Limits the memory of all stages together. Beyond it they spill, or fail with 292.
@@ -293,6 +273,27 @@ impl Pipeline {
         self.context.mailbox().respond(to, response);
     }
 
+    /// Counts the work of a subquery for the stage whose request is being executed.
+    pub fn count_subqueries(&mut self, work: Work) {
+        let requesting = self.moving.as_ref().map(|(index, _)| index).or(self.producers.last());
+        if let Some(&index) = requesting {
+            self.tally.count_subqueries(index, work);
+        }
+    }
+
+    /// Returns what each stage of the plan has done; nothing unless [counting](Self::counting).
+    pub fn counts(&self) -> Vec<StageCounts> {
+        self.tally.by_stage()
+    }
+
+    /// Prepares for new input after [`Step::Done`]. Returns false if a stage cannot run twice.
+    fn restart(&mut self) -> bool {
+        self.input = Input::default();
+        (self.ended, self.stage_bytes, self.yielded_at) = (0, 0, self.context.work_done());
+        self.tally.clear();
+        self.stages.iter_mut().all(Stage::restart)
+    }
+
     /// Works until there is a result, the input runs out, or it is time to pause.
     ///
     /// # Errors
@@ -318,7 +319,7 @@ impl Pipeline {
                 self.drain(index)?;
             } else if let Some(document) = self.input.queue.pop_front() {
                 self.input.bytes -= document.byte_len();
-                self.moving = Some((0, document));
+                self.pass(0, document);
             } else if self.needs_input() {
                 return Ok(Step::NeedsInput);
             } else if self.ended < self.stages.len() {
@@ -332,12 +333,18 @@ impl Pipeline {
         Ok(Step::Yield)
     }
 
+    /// Makes `document` the one that moves, to the stage `index`.
+    fn pass(&mut self, index: usize, document: Document) {
+        self.tally.count_input(index);
+        self.moving = Some((index, document));
+    }
+
     fn drain(&mut self, index: usize) -> Result<()> {
         let has_ended = index < self.ended;
         match self
             .with_stage(index, |stage, room, context| stage.advance(has_ended, room, context))?
         {
-            Progress::Document(document) => self.moving = Some((index + 1, document)),
+            Progress::Document(document) => self.pass(index + 1, document),
             Progress::Working => {}
             Progress::Drained => _ = self.producers.pop(),
         }
@@ -353,10 +360,10 @@ impl Pipeline {
         match flow? {
             Flow::Consumed => {}
             Flow::Pending => self.producers.push(index),
-            Flow::Passed => self.moving = Some((index + 1, document)),
-            Flow::Next(document) => self.moving = Some((index + 1, document)),
+            Flow::Passed => self.pass(index + 1, document),
+            Flow::Next(document) => self.pass(index + 1, document),
             Flow::Last(document) => {
-                self.moving = document.map(|document| (index + 1, document));
+                document.into_iter().for_each(|document| self.pass(index + 1, document));
                 self.input = Input { is_closed: true, ..Input::default() };
                 self.producers.clear();
                 self.ended = index + 1;

@@ -1,6 +1,6 @@
-//! Turns the arguments of `aggregate` and `find` into stages.
+//! Turns the arguments of `aggregate` and `find` into a logical plan.
 
-use millpond_bson::{Array, ArrayRef, Document, StrRef, Value, ValueRef, doc};
+use millpond_bson::{Array, ArrayRef, Document, Number, Str, StrRef, Value, ValueRef, doc};
 
 use super::{
     Pipeline,
@@ -10,15 +10,18 @@ use super::{
     facet::Facet,
     fill::Fill,
     group::Group,
-    join::{Join, Union},
-    keyed, options,
+    join::{Checked, Join, Union},
+    keyed,
+    logical::{self, LogicalPlan, LogicalStage},
+    options,
     redact::Redact,
+    rules::Rules,
     scores::Treatment,
     search,
     sink::Sink,
     sorter::Sorter,
     source::Source,
-    stage::{self, Stage},
+    stage::Stage,
     transform::Transform,
     unwind::Unwind,
     window::{Window, WindowStages},
@@ -26,6 +29,7 @@ use super::{
 use crate::{
     Context, Error, Expression, Filter, Projection, Result, Sort,
     argument::lenient_integer,
+    dependencies::Uses,
     error::fail,
     expression::syntax::{self, Signature, required},
 };
@@ -45,35 +49,42 @@ pub struct Find {
     pub limit: Option<u64>,
 }
 
-#[derive(Default)]
-pub(super) struct Plan {
-    pub(super) source: Source,
-    pub(super) stages: Vec<Stage>,
-    pub(super) sink: Option<Sink>,
-}
-
-impl Plan {
-    pub(super) fn find(find: &Find, context: &Context) -> Result<Self> {
+impl LogicalPlan {
+    /// Parses the arguments of `find`.
+    pub fn find(find: &Find, context: &Context) -> Result<Self> {
         let _evaluation = context.begin();
-        let filter = Filter::parse(&find.filter, context)?;
-        let projection = Projection::parse_find(&find.projection, &find.filter, context)?;
-        let mut stages = Vec::from_iter((!filter.is_empty()).then_some(Stage::Match(filter)));
-        if let Some(sort) = Sort::parse_find(&find.sort)? {
-            let sort = Stage::sort(sort.with_provided_scores(context)?);
-            stages.extend(search::with_metadata(sort, context));
-        }
-        let later = [
-            (find.skip > 0).then_some(Stage::Skip(find.skip)),
-            find.limit.map(Stage::Limit),
-            projection.map(|projection| Stage::Transform(Transform::Project(projection))),
+        let filter = LogicalStage::filter(&find.filter, context)?;
+        let (projection, uses) =
+            context.noting(|| Projection::parse_find(&find.projection, &find.filter, context));
+        let projection = projection?.map(|it| Stage::Transform(Transform::Project(it)));
+        let sort = Sort::parse_find(&find.sort)?.map(|sort| {
+            let parse = || {
+                let sort = Stage::sort(sort.with_provided_scores(context)?);
+                Ok(search::with_metadata(sort, context))
+            };
+            LogicalStage::parse(Str::from_static("$sort"), find.sort.clone().into(), context, parse)
+        });
+        let number = |count: u64| Number::narrowest(i64::try_from(count).unwrap_or(i64::MAX));
+        let stages = [
+            filter.as_filter().is_some_and(|filter| !filter.is_empty()).then_some(filter),
+            sort.transpose()?,
+            (find.skip > 0)
+                .then(|| LogicalStage::plain("$skip", number(find.skip), Stage::Skip(find.skip))),
+            find.limit
+                .map(|count| LogicalStage::plain("$limit", number(count), Stage::limit(count))),
+            // Its text is not that of a `$project`, and may refer to the filter.
+            projection.map(|operator| LogicalStage {
+                uses: uses | Uses::ROUTER,
+                ..LogicalStage::plain("$project", find.projection.clone(), operator)
+            }),
         ];
-        stages.extend(later.into_iter().flatten());
-        Ok(Self { stages, ..Self::default() }.optimize())
+        Ok(Self { stages: stages.into_iter().flatten().collect(), ..Self::new() })
     }
 
-    pub(super) fn aggregate(specs: ArrayRef<'_>, context: &Context) -> Result<Self> {
+    /// Parses the stages of `aggregate`, of which there are at most 1000.
+    pub fn aggregate(specs: ArrayRef<'_>, context: &Context) -> Result<Self> {
         let _evaluation = context.begin();
-        let mut plan = Self::default();
+        let mut plan = Self::new();
         for (position, (name, spec)) in options::stages(specs)?.into_iter().enumerate() {
             let treatment = Treatment::of(&name);
             if position > 0 {
@@ -84,66 +95,59 @@ impl Plan {
             }
             if plan.sink.is_some() {
                 fail!(40601, "$out and $merge can only be the last stage of a pipeline");
-            } else if let Some(source) = Source::parse(&name, spec)? {
-                if position > 0 {
-                    fail!(40602, "{name} can only be the first stage of a pipeline");
-                } else if source == Source::Documents {
-                    plan.stages.push(documents(spec, context)?);
-                } else if source == Source::RankFusion {
-                    plan.stages = search::fusion(spec, check_nested, context)?;
-                }
-                plan.source = source;
-            } else if let Some(sink) = Sink::parse(&name, spec, context)? {
-                plan.sink = Some(sink);
-            } else if let Some(stages) = composite(&name, spec, context)? {
-                plan.stages.extend(stages);
-            } else if name == "$vectorSearch" {
-                plan.stages = search::nearest(spec, context)?;
-            } else if treatment == Treatment::Reorders {
-                plan.stages.extend(search::with_metadata(stage(name, spec, context)?, context));
+            } else if name == "$sortByCount" {
+                plan.stages.extend(sort_by_count(spec, context)?);
             } else {
-                plan.push(stage(name, spec, context)?);
+                let parse = || operators(name, spec, &mut plan, context);
+                let stage = LogicalStage::parse(name.into(), spec.to_value(), context, parse)?;
+                plan.stages.push(stage);
             }
             if treatment == Treatment::Consumes {
                 context.metadata().clear();
             }
-            if matches!(plan.source, Source::ChangeStream(_)) && !plan.maps_each_document() {
+            if matches!(plan.source, Source::ChangeStream(_)) && !maps_each_document(&plan) {
                 fail!(20, "{name} cannot follow $changeStream");
             }
         }
-        Ok(plan.optimize())
+        Ok(plan)
     }
+}
 
-    /// Whether each input gives at most one result, and does so before the next input.
-    fn maps_each_document(&self) -> bool {
-        let maps =
-            |it: &Stage| matches!(it, Stage::Match(_) | Stage::Transform(_) | Stage::Redact(_));
-        self.sink.is_none() && self.stages.iter().all(maps)
-    }
-
-    /// Appends a stage. A join takes over the `$unwind` of its output.
-    fn push(&mut self, stage: Stage) {
-        match (self.stages.last_mut(), stage) {
-            (Some(Stage::Join(join)), Stage::Unwind(unwind)) if join.can_absorb(&unwind) => {
-                join.absorb(unwind);
-            }
-            (_, stage) => self.stages.push(stage),
+/// Returns the operators of the next stage of `plan`, and notes a source or a sink there.
+fn operators(
+    name: StrRef<'_>,
+    spec: ValueRef<'_>,
+    plan: &mut LogicalPlan,
+    context: &Context,
+) -> Result<Vec<Stage>> {
+    if let Some(source) = Source::parse(&name, spec)? {
+        if !plan.stages.is_empty() {
+            fail!(40602, "{name} can only be the first stage of a pipeline");
         }
-    }
-
-    /// Moves filters before sorts, and lets a sort keep only what a later limit passes.
-    fn optimize(mut self) -> Self {
-        for index in 0..self.stages.len() {
-            match &mut self.stages[index..] {
-                [Stage::Sort(..), Stage::Match(_), ..] => self.stages.swap(index, index + 1),
-                [Stage::Sort(_, sorter), later @ ..] => {
-                    *sorter = Sorter::smallest(stage::demand(later).unwrap_or(u64::MAX))
-                }
-                _ => {}
-            }
+        plan.source = source;
+        match plan.source {
+            Source::Documents => Ok(vec![documents(spec, context)?]),
+            Source::RankFusion => search::fusion(spec, check_nested, context),
+            _ => Ok(Vec::new()),
         }
-        self
+    } else if let Some(sink) = Sink::parse(&name, spec, context)? {
+        plan.sink = Some(sink);
+        Ok(Vec::new())
+    } else if let Some(stages) = composite(&name, spec, context)? {
+        Ok(stages)
+    } else if name == "$vectorSearch" {
+        search::nearest(spec, context)
+    } else if Treatment::of(&name) == Treatment::Reorders {
+        Ok(search::with_metadata(stage(name, spec, context)?, context))
+    } else {
+        Ok(vec![stage(name, spec, context)?])
     }
+}
+
+/// Whether each input gives at most one result, and does so before the next input.
+fn maps_each_document(plan: &LogicalPlan) -> bool {
+    let maps = |it: &Stage| matches!(it, Stage::Match(_) | Stage::Transform(_) | Stage::Redact(_));
+    plan.sink.is_none() && logical::operators(&plan.stages).all(maps)
 }
 
 fn stage(name: StrRef<'_>, spec: ValueRef<'_>, context: &Context) -> Result<Stage> {
@@ -163,7 +167,7 @@ fn stage(name: StrRef<'_>, spec: ValueRef<'_>, context: &Context) -> Result<Stag
         b"$group" => Stage::Group(Box::new(Group::parse(&document(15947)?, context)?)),
         b"$skip" => Stage::Skip(number(5107200)?),
         b"$limit" if spec.as_i64() == Some(0) => return Err(refuse(15958, "a positive number")),
-        b"$limit" => Stage::Limit(number(5107201)?),
+        b"$limit" => Stage::limit(number(5107201)?),
         b"$unwind" => Stage::Unwind(Box::new(Unwind::parse(spec)?)),
         b"$lookup" => Stage::Join(Join::lookup(spec, check_nested, context)?),
         b"$graphLookup" => Stage::Join(Join::graph(spec, check_nested, context)?),
@@ -172,7 +176,7 @@ fn stage(name: StrRef<'_>, spec: ValueRef<'_>, context: &Context) -> Result<Stag
         b"$bucket" => bucket(spec, context)?,
         b"$facet" => facet(spec, context)?,
         b"$count" => count(spec)?,
-        b"$sample" => sample(spec)?,
+        b"$sample" => sample(spec, context)?,
         _ => match Transform::parse(&name, spec, context)? {
             Some(transform) => Stage::Transform(transform),
             None => fail!(115, "the stage {name} is not supported yet"),
@@ -180,14 +184,15 @@ fn stage(name: StrRef<'_>, spec: ValueRef<'_>, context: &Context) -> Result<Stag
     })
 }
 
-fn check_nested(specs: ArrayRef<'_>, context: &Context) -> Result<Source> {
-    Plan::aggregate(specs, context).map(|plan| plan.source)
+fn check_nested(specs: ArrayRef<'_>, context: &Context) -> Result<Checked> {
+    let plan = Rules::ALL.rewrite_text(LogicalPlan::aggregate(specs, context)?, context)?;
+    let stages = if plan.applied.is_empty() { specs.to_array() } else { plan.to_specs() };
+    Ok(Checked { source: plan.source, stages })
 }
 
 /// Parses a stage that consists of several. Returns `None` if `name` is another one.
 fn composite(name: &[u8], spec: ValueRef<'_>, context: &Context) -> Result<Option<Vec<Stage>>> {
     Ok(Some(match name {
-        b"$sortByCount" => sort_by_count(spec, context)?.into(),
         b"$setWindowFields" => window(spec, context)?,
         b"$fill" => fill(spec, context)?,
         b"$bucketAuto" => {
@@ -231,7 +236,8 @@ fn facet(spec: ValueRef<'_>, context: &Context) -> Result<Stage> {
     let metadata = context.metadata().all();
     let build = |stages: ArrayRef<'_>| {
         context.metadata().set(metadata.clone());
-        Ok(Pipeline::new(Plan::aggregate(stages, context)?, context.for_branch()?))
+        let plan = Rules::ALL.unstored(LogicalPlan::aggregate(stages, context)?, context)?;
+        Ok(Pipeline::new(plan, context.for_branch()?))
     };
     Ok(Stage::Facet(Box::new(Facet::parse(spec, build, context)?)))
 }
@@ -263,8 +269,9 @@ fn count(spec: ValueRef<'_>) -> Result<Stage> {
     fail!(code, "$count requires a plain field name other than _id, found {spec}")
 }
 
-fn sample(spec: ValueRef<'_>) -> Result<Stage> {
+fn sample(spec: ValueRef<'_>, context: &Context) -> Result<Stage> {
     const SAMPLE: Signature = Signature::new(28745, 28748, &[required("size", 28749)]);
+    context.note(Uses::RANDOM);
     let [size] = SAMPLE.arguments("$sample", spec)?;
     match size.and_then(lenient_integer) {
         Some(size @ 1..) => Ok(Stage::Sample(Sorter::smallest(size as u64))),
@@ -273,7 +280,7 @@ fn sample(spec: ValueRef<'_>) -> Result<Stage> {
     }
 }
 
-fn sort_by_count(spec: ValueRef<'_>, context: &Context) -> Result<[Stage; 2]> {
+fn sort_by_count(spec: ValueRef<'_>, context: &Context) -> Result<[LogicalStage; 2]> {
     let (is_valid, code) = match spec {
         ValueRef::Document(_) => (syntax::is_call(spec), 40147),
         ValueRef::String(path) => (path.starts_with(b"$"), 40148),
@@ -282,6 +289,8 @@ fn sort_by_count(spec: ValueRef<'_>, context: &Context) -> Result<[Stage; 2]> {
     if !is_valid {
         fail!(code, "$sortByCount requires a field path or an operator, found {spec}");
     }
-    let group = Group::parse(&doc! {"_id": spec, "count": {"$sum": 1}}, context)?;
-    Ok([Stage::Group(Box::new(group)), Stage::sort(Sort::parse(&doc! {"count": -1})?)])
+    let group = LogicalStage::group(&doc! {"_id": spec, "count": {"$sum": 1}}, context)?;
+    let order = doc! {"count": -1};
+    let sort = Stage::sort(Sort::parse(&order)?);
+    Ok([group, LogicalStage::plain("$sort", order, sort)])
 }

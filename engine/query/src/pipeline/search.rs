@@ -29,8 +29,8 @@ pub(super) fn check_later(name: StrRef<'_>, spec: ValueRef<'_>) -> Result<()> {
 pub(super) fn nearest(spec: ValueRef<'_>, context: &Context) -> Result<Vec<Stage>> {
     let search = VectorSearch::parse(spec, context)?;
     context.metadata().set_score(VECTOR_SCORE, 0.0);
-    let Some(search) = search else { return Ok(vec![Stage::Limit(0)]) };
-    let limit = Stage::Limit(search.limit());
+    let Some(search) = search else { return Ok(vec![Stage::limit(0)]) };
+    let limit = Stage::limit(search.limit());
     let mut stages = best_first(Stage::Nearest(Box::new(search)), context)?;
     stages.push(limit);
     Ok(stages)

@@ -29,6 +29,7 @@ const LARGE_PART: usize = 16;
 #[derive(Debug)]
 pub(super) struct Sorter {
     ranking: Ranking,
+    count_max: u64,
     /// The number of documents that may still be returned.
     remaining: u64,
     /// The memory that is available.
@@ -55,6 +56,7 @@ impl Sorter {
         let ranking = Ranking::smallest(count_max);
         Self {
             ranking,
+            count_max,
             remaining: count_max,
             bytes_max: 0,
             disk: None,
@@ -62,6 +64,11 @@ impl Sorter {
             large_key: None,
             first: None,
         }
+    }
+
+    /// Returns the most documents that the sorter returns.
+    pub(super) fn count_max(&self) -> u64 {
+        self.count_max
     }
 
     /// Adds a document for `stage`, which may hold `bytes_max`. No key may be a prefix of another.
@@ -145,7 +152,7 @@ impl Sorter {
             self.first = self.next_record(context)?;
         }
         let Some((key, document)) = &mut self.first else {
-            *self = Self::smallest(0);
+            *self = Self { count_max: self.count_max, ..Self::smallest(0) };
             return Ok(None);
         };
         let (_, number) = key.split_last_chunk().expect("the ranking has appended a number");

@@ -33,8 +33,7 @@ pub(super) enum Stage {
     Transform(Transform),
     /// Holds the number of documents that remain to be skipped.
     Skip(u64),
-    /// Holds the number of documents that remain to be passed.
-    Limit(u64),
+    Limit(Limit),
     Unwind(Box<Unwind>),
     Redact(Redact),
     Keyer(Keyer),
@@ -50,6 +49,13 @@ pub(super) enum Stage {
     Join(Box<Join>),
     Union(Box<Union>),
     Spool(Box<Spool>),
+}
+
+#[derive(Debug)]
+pub(super) struct Limit {
+    count: u64,
+    /// The number of documents that remain to be passed.
+    remaining: u64,
 }
 
 /// What a stage has done with a document.
@@ -68,6 +74,23 @@ pub(super) enum Flow {
 impl Stage {
     pub(super) fn sort(sort: Sort) -> Self {
         Self::Sort(sort, Sorter::smallest(u64::MAX))
+    }
+
+    pub(super) fn limit(count: u64) -> Self {
+        Self::Limit(Limit { count, remaining: count })
+    }
+
+    /// Prepares a stage that has returned all its results for new input. Returns false if it cannot
+    /// run twice.
+    pub(super) fn restart(&mut self) -> bool {
+        match self {
+            Self::Limit(limit) => limit.remaining = limit.count,
+            Self::Sort(_, sorter) => *sorter = Sorter::smallest(sorter.count_max()),
+            Self::Match(_) | Self::Transform(_) | Self::Redact(_) | Self::Count(_, 0) => {}
+            Self::Unwind(_) | Self::Group(_) => return self.memory_bytes() == 0,
+            _ => return false,
+        }
+        true
     }
 
     /// Takes a document. Fails if the stage would hold more than `bytes_max`.
@@ -93,8 +116,8 @@ impl Stage {
             }
             Self::Skip(0) => return Ok(Flow::Passed),
             Self::Skip(remaining) => *remaining -= 1,
-            Self::Limit(0) => return Ok(Flow::Last(None)),
-            Self::Limit(remaining) => {
+            Self::Limit(Limit { remaining: 0, .. }) => return Ok(Flow::Last(None)),
+            Self::Limit(Limit { remaining, .. }) => {
                 *remaining -= 1;
                 return Ok(if *remaining > 0 {
                     Flow::Passed
@@ -221,15 +244,16 @@ impl Stage {
 }
 
 /// Returns the number of documents after which `stages` need no more, if that is known.
-pub(super) fn demand(stages: &[Stage]) -> Option<u64> {
-    let mut skipped = 0u64;
-    for stage in stages {
-        match stage {
-            Stage::Transform(_) => {}
-            Stage::Skip(count) => skipped = skipped.checked_add(*count)?,
-            Stage::Limit(count) => return skipped.checked_add(*count),
-            _ => break,
-        }
+pub(super) fn demand<'a>(stages: impl DoubleEndedIterator<Item = &'a Stage>) -> Option<u64> {
+    stages.rfold(None, |later, stage| demand_before(stage, later))
+}
+
+/// Returns the [`demand`] of a stage and those after it, whose demand is `later`.
+pub(super) fn demand_before(stage: &Stage, later: Option<u64>) -> Option<u64> {
+    match stage {
+        Stage::Transform(_) => later,
+        Stage::Skip(count) => later?.checked_add(*count),
+        Stage::Limit(limit) => Some(limit.remaining),
+        _ => None,
     }
-    None
 }

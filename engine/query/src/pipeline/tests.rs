@@ -55,75 +55,6 @@ fn pipelines_give_the_listed_results() {
 }
 
 #[test]
-fn early_filters_reach_the_first_stage() {
-    let first_of = |stages: Array| Some(with_early_filters(stages.view())?.get(0)?.to_value());
-    let expected = |filter: Document| Some(doc! {"$match": filter}.into());
-    let join = doc! {"$lookup": {"from": "b", "localField": "k", "foreignField": "k", "as": "j"}};
-    assert_eq!(
-        first_of(array![&join, {"$unwind": "$j"}, {"$match": {"a": 1, "j.b": 2}}]),
-        expected(doc! {"a": 1})
-    );
-    assert_eq!(
-        first_of(array![{"$match": {"b": 1}}, {"$project": {"n": 1}}, {"$match": {"_id": 5}}]),
-        expected(doc! {"$and": [{"b": 1}, {"_id": 5}]})
-    );
-    let (own, joined) = (doc! {"$eq": ["$u", "$$p"]}, doc! {"$eq": ["$j.name", "x"]});
-    assert_eq!(
-        first_of(array![&join, {"$match": {"$expr": {"$and": [joined, &own]}}}]),
-        expected(doc! {"$expr": own})
-    );
-    let equality = doc! {"$expr": {"$eq": [5, "$a.b"]}};
-    assert_eq!(
-        first_of(array![{"$match": &equality}]),
-        expected(doc! {"$and": [equality, {"a.b": {"$eq": 5}}]})
-    );
-    assert_eq!(first_of(array![{"$limit": 1}, {"$match": {"a": 1}}]), None);
-}
-
-#[test]
-fn early_filters_change_no_result() {
-    let list = |text| match json::parse(text) {
-        Ok(Value::Array(items)) => items,
-        other => panic!("{text}: {other:?}"),
-    };
-    let input = list(
-        r#"[{"_id": 1, "a": 1, "b": [1, 2]}, {"_id": 2, "a": [1, 0], "b": {"c": 1}}, {"_id": 3},
-            {"_id": 4, "a": 0, "b": [{"c": 1}]}, {"_id": 5, "a": null, "b": 1}]"#,
-    );
-    let stages = list(
-        r#"[{"$sort": {"_id": -1}}, {"$limit": 2}, {"$unwind": "$b"}, {"$unset": ["b.c"]},
-            {"$unwind": {"path": "$b", "includeArrayIndex": "a"}}, {"$unset": "a"},
-            {"$set": {"a": 1}}, {"$set": {"b.c": "$a"}}, {"$project": {"a": 1}},
-            {"$project": {"a": 0}}, {"$project": {"_id": 0}}, {"$project": {"_id": 1}},
-            {"$project": {"_id": "$a", "b.c": 1}}, {"$project": {"a": "$b", "_id": 0}},
-            {"$project": {"b": {"c": 0}}}, {"$match": {"a": {"$exists": true}}}]"#,
-    );
-    let filters = list(
-        r#"[{"a": 1}, {"a": null, "b": 1}, {"_id": {"$lt": 3}}, {"b.c": 1}, {"$and": []},
-            {"$or": [{"a": 0}, {"b": 2}]}, {"$expr": {"$eq": ["$a", 1]}},
-            {"$expr": {"$eq": ["$b.c", 1]}}, {"$expr": {"$eq": ["$a", null]}},
-            {"$expr": {"$and": [{"$gt": ["$_id", 1]}, {"$eq": ["$b", "$a"]}]}},
-            {"$expr": {"$eq": ["$$ROOT", {"_id": 3}]}}]"#,
-    );
-    let results = |stages: &Array| {
-        let documents = input.iter().filter_map(|it| Some(it.as_document()?.to_document()));
-        let parsed = Pipeline::parse(stages.view(), Context::default());
-        run(&mut parsed.map_err(|error| error.code.0)?, documents)
-    };
-    let mut rewritten = 0;
-    for (first, second) in stages.iter().flat_map(|a| stages.iter().map(move |b| (a, b))) {
-        for filter in &filters {
-            let original = array![first, second, {"$match": filter}];
-            if let Some(early) = with_early_filters(original.view()) {
-                assert_eq!(results(&early), results(&original), "{original:?} as {early:?}");
-                rewritten += 1;
-            }
-        }
-    }
-    assert!(rewritten > 1000, "{rewritten}");
-}
-
-#[test]
 fn limit_ends_the_input_early() {
     let (mut pipeline, mut input) = (parse(array![{"$limit": 3}, {"$count": "c"}]), numbers());
     assert_eq!(run(&mut pipeline, &mut input), Ok(array![{"c": 3}]));
@@ -172,19 +103,6 @@ fn cross_product_yields_after_bounded_work() {
     for round in 1..5 {
         assert_eq!(pipeline.step(), Ok(Step::Yield));
         assert!(pipeline.context().work_done() < round * (YIELD_STEPS + 1000));
-    }
-}
-
-#[test]
-fn filter_and_id_order_are_pushed_down() {
-    let mut pipeline =
-        parse(array![{"$sort": {"_id": -1}}, {"$match": {"_id": 4}}, {"$skip": 2}, {"$limit": 3}]);
-    assert!(pipeline.leading_filter().is_some_and(Filter::is_id_lookup));
-    assert_eq!(pipeline.input_limit(), None);
-    assert_eq!(pipeline.take_id_order(), Some(Direction::Descending));
-    assert_eq!(pipeline.input_limit(), Some(5));
-    for first in [doc! {"$limit": 1}, doc! {"$set": {"_id": "$n"}}, doc! {"$indexStats": {}}] {
-        assert_eq!(parse(array![first, {"$sort": {"_id": 1}}]).take_id_order(), None);
     }
 }
 

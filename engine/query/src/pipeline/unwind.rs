@@ -100,6 +100,11 @@ impl Unwind {
         &self.path
     }
 
+    /// Returns the paths that the stage changes.
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
+        [&self.path].into_iter().chain(&self.index_path)
+    }
+
     /// Returns the output for an item of an array that `document` does not have to contain.
     pub(super) fn with_item(
         &self,

@@ -13,7 +13,7 @@ use self::{
     tree::{Mode, Rule, Tree},
     write::Writer,
 };
-use crate::{Context, Path, Result, error::fail, filter};
+use crate::{Context, Fields, Path, Result, error::fail, filter};
 
 /// A parsed projection.
 #[derive(Debug)]
@@ -76,6 +76,26 @@ impl Projection {
             tree.insert(Path::parse(name)?.parts(), Rule::Exclude, context)?;
         }
         Ok(Self { tree, mode: Mode::KeepOthers, filter: None })
+    }
+
+    /// Returns whether the fields that the projection does not name are in its result.
+    pub(crate) fn keeps_others(&self) -> bool {
+        self.mode == Mode::KeepOthers
+    }
+
+    /// Returns whether the result has the top-level field `name` of the input as it is.
+    pub(crate) fn keeps(&self, name: &[u8]) -> bool {
+        self.tree.find(name).map_or(self.keeps_others(), |(_, rule)| matches!(rule, Rule::Include))
+    }
+
+    /// Adds the fields that the rules read.
+    pub(crate) fn add_reads(&self, fields: &mut Fields) {
+        for (name, rule) in self.tree.rules() {
+            if !matches!(rule, Rule::Exclude | Rule::Compute(_)) {
+                fields.insert(name);
+            }
+            rule.add_computed_reads(fields);
+        }
     }
 
     /// Returns the projection of `document`.

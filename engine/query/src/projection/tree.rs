@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use millpond_bson::{DEPTH_MAX, Str};
 
-use crate::{Code, Context, Expression, Result, error::fail, filter};
+use crate::{Code, Context, Expression, Fields, Result, error::fail, filter};
 
 /// An estimate of the memory of a rule, without its name.
 const RULE_BYTES: usize = 256;
@@ -42,6 +42,16 @@ impl Rule {
         match self {
             Self::Nested(tree) => tree.computes,
             _ => matches!(self, Self::Compute(_) | Self::ElemMatch(_)),
+        }
+    }
+
+    /// Adds the fields that the rule reads from the root of the document.
+    pub(super) fn add_computed_reads(&self, fields: &mut Fields) {
+        match self {
+            Self::Compute(expression) => expression.add_reads(fields),
+            Self::Nested(tree) => tree.rules.iter().for_each(|it| it.1.add_computed_reads(fields)),
+            Self::Positional => *fields = Fields::ALL,
+            Self::Include | Self::Exclude | Self::Slice { .. } | Self::ElemMatch(_) => {}
         }
     }
 

@@ -1,4 +1,6 @@
 //! The reply to `explain`: the shard's plan, inside the stages that the command adds to it.
+//!
+//! That is the form which MongoDB's tools read. The field `plan` has the plan as it runs.
 
 use super::{
     call::{Call, Result, compute},
@@ -60,6 +62,7 @@ pub(super) async fn describe(
     } else {
         reply.append("stages", [vec![doc! {"$cursor": cursor.finish()}], rest].concat());
     }
+    reply.append_some("plan", explained.outline);
     let host = call.frontend.core.config.advertise.as_str();
     let server = doc! {"host": host, "port": i32::from(call.frontend.port), "version": VERSION};
     let described = without_generic_arguments(request);

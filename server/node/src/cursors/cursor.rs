@@ -6,7 +6,7 @@ use millpond_bson::Document;
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{
     Effort, Error, Pipeline,
-    pipeline::Step,
+    pipeline::{PlanCounts, Step, Work},
     request::{Request, Requester, Response},
 };
 use millpond_resources::{Activity, Charge, bytes_of, evaluator::Evaluator};
@@ -107,6 +107,8 @@ pub(crate) struct Cursor {
     /// Memory of the last page, less that of the results since.
     page_bytes: usize,
     has_large_input: bool,
+    /// The reads of all subqueries so far.
+    subquery_work: Work,
     charge: Charge,
 }
 
@@ -128,6 +130,7 @@ impl Cursor {
             ready: VecDeque::new(),
             page_bytes: 0,
             has_large_input: false,
+            subquery_work: Work::default(),
             charge,
         }
     }
@@ -199,6 +202,27 @@ impl Cursor {
             _ => (None, None),
         };
         one.into_iter().chain(several.into_iter().flatten())
+    }
+
+    /// The reads so far, with those of subqueries.
+    pub(crate) fn work(&self) -> Work {
+        let mut work = self.subquery_work;
+        self.positions().for_each(|position| work += position.work());
+        work
+    }
+
+    /// Counts the work of a subquery whose request is being executed.
+    pub(crate) fn count_subqueries(&mut self, work: Work) {
+        self.subquery_work += work;
+        self.pipeline.iter_mut().for_each(|pipeline| pipeline.count_subqueries(work));
+    }
+
+    /// What each part of the plan has done so far.
+    pub(crate) fn counts(&self) -> PlanCounts {
+        let mut at_shard = Vec::new();
+        self.positions().for_each(|position| position.add_stage_counts(&mut at_shard));
+        let at_router = self.pipeline().map(Pipeline::counts).unwrap_or_default();
+        PlanCounts { scan: self.work() - self.subquery_work, at_shard, at_router }
     }
 
     /// The latest time of any page; `None` before the first.

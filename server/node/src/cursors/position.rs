@@ -9,10 +9,11 @@ use millpond_metadata::catalog::Collection;
 use millpond_query::{
     KeyRange,
     index::IndexId,
+    pipeline::{ShardStages, Work},
     plan::{Access, Leg},
 };
 use millpond_resources::SeenIds;
-use millpond_shard::{CommitTime, Order, ReadConcern, Scan, ScanFilter, Scanned, ShardId};
+use millpond_shard::{CommitTime, Order, ReadConcern, Scan, Scanned, ShardId};
 use std::sync::Arc;
 
 /// A page ends with the document that reaches this size.
@@ -28,8 +29,9 @@ const COPIED_BYTES_MAX: usize = 32 << 10;
 pub(crate) struct Position {
     pub(crate) collection: Arc<Collection>,
     pub(crate) shard: ShardId,
-    /// A filter that the shard may apply ahead of the pipeline.
-    pub(crate) filter: Option<ScanFilter>,
+    /// The stages that the shard runs ahead of the pipeline, and the results of each so far.
+    stages: Option<ShardStages>,
+    stage_counts: Vec<u64>,
     /// The unfinished ranges; the next is the last.
     ranges: Vec<KeyRange>,
     ranges_bytes: usize,
@@ -65,7 +67,8 @@ impl Position {
         Self {
             collection,
             shard,
-            filter: None,
+            stages: None,
+            stage_counts: Vec::new(),
             ranges,
             ranges_bytes,
             index: None,
@@ -134,7 +137,7 @@ impl Position {
     }
 
     /// Returns the same scan by `_id` of another shard. Many ranges are joined, because each copy
-    /// would hold them all: the pipeline applies the filter again.
+    /// would hold them all: the query still applies its filter.
     pub(crate) fn at(&self, shard: ShardId, concern: ReadConcern) -> Self {
         let ranges = match &self.ranges[..] {
             [a, .., b] if self.ranges_bytes > COPIED_BYTES_MAX => vec![KeyRange {
@@ -144,8 +147,13 @@ impl Position {
             all if self.direction == Direction::Ascending => all.iter().rev().cloned().collect(),
             all => all.to_vec(),
         };
-        let new = Self::new(Arc::clone(&self.collection), shard, ranges, self.direction, concern);
-        Self { filter: self.filter.clone(), ..new }
+        Self::new(Arc::clone(&self.collection), shard, ranges, self.direction, concern)
+    }
+
+    /// Makes the shard pass each page of a scan that has not begun through `stages`.
+    pub(crate) fn set_stages(&mut self, stages: Option<ShardStages>) {
+        self.stage_counts = vec![0; stages.as_ref().map_or(0, |all| all.stages.len())];
+        self.stages = stages;
     }
 
     /// Makes a scan that has not begun read all of a capped collection, in the order of insertion.
@@ -175,7 +183,7 @@ impl Position {
             ranges,
             direction: self.direction,
             resume_after: self.resume_after.clone(),
-            filter: self.filter.clone(),
+            stages: self.stages.clone(),
             documents_max: documents.clamp(1, PAGE_DOCUMENTS_MAX) as u32,
             bytes_max: PAGE_BYTES,
             concern: self.concern,
@@ -193,6 +201,7 @@ impl Position {
         self.note_time(page.time);
         self.examined += page.examined;
         self.keys += page.keys;
+        add_counts(&mut self.stage_counts, &page.stage_counts);
     }
 
     fn note_time(&mut self, time: CommitTime) {
@@ -218,20 +227,25 @@ impl Position {
         self.time
     }
 
-    /// Documents read so far.
-    pub(crate) fn examined(&self) -> u64 {
-        self.examined
+    /// The reads so far.
+    pub(super) fn work(&self) -> Work {
+        Work { keys: self.keys, documents: self.examined, ..Work::default() }
     }
 
-    /// Index entries read so far.
-    pub(crate) fn keys(&self) -> u64 {
-        self.keys
+    /// Adds the number of results that each stage at the shard has had so far.
+    pub(super) fn add_stage_counts(&self, totals: &mut Vec<u64>) {
+        totals.resize(self.stage_counts.len(), 0);
+        add_counts(totals, &self.stage_counts);
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
         let seen = self.seen.as_ref().map_or(0, SeenIds::memory_bytes);
         self.ranges_bytes + seen + self.resume_after.as_ref().map_or(0, Bytes::len)
     }
+}
+
+fn add_counts(totals: &mut [u64], counts: &[u64]) {
+    totals.iter_mut().zip(counts).for_each(|(total, count)| *total = total.saturating_add(*count));
 }
 
 fn bytes_of(range: &KeyRange) -> usize {

@@ -5,8 +5,8 @@
 
 use super::position::Position;
 use millpond_bson::{Document, key::Direction};
-use millpond_query::{Context, Sort};
-use millpond_shard::{CommitTime, Operation, Reduction, Scanned, entry::detach_inline};
+use millpond_query::pipeline::MergeOrder;
+use millpond_shard::{CommitTime, Scan, Scanned, entry::detach_inline};
 use std::{
     cmp::Reverse,
     collections::{BinaryHeap, VecDeque},
@@ -24,19 +24,6 @@ const MERGED_DOCUMENTS_MAX: usize = 4096;
 /// Memory of a buffered document besides its bytes and those of its key.
 const ENTRY_BYTES: usize = 128;
 
-/// The order in which each shard returns its documents, and in which they are merged.
-#[derive(Clone, Debug)]
-pub(crate) enum Order {
-    /// The query does not depend on the order.
-    Any,
-    /// That of an unsharded collection, by `_id`, as long as that takes little memory.
-    Natural(Direction),
-    /// By `_id`.
-    Id(Direction),
-    /// By a sort that the pipeline has left to the scan.
-    Sort(Sort, Box<Context>),
-}
-
 /// The scan of one shard.
 #[derive(Debug)]
 struct Stream {
@@ -50,8 +37,7 @@ struct Stream {
 #[derive(Debug)]
 pub(crate) struct Scatter {
     streams: Vec<Stream>,
-    order: Order,
-    reduction: Option<Reduction>,
+    order: MergeOrder,
     /// Size of the largest page that was read last, which limits how many are read at once.
     pub(crate) largest_page: usize,
     buffered_bytes: usize,
@@ -61,17 +47,19 @@ pub(crate) struct Scatter {
 
 impl Scatter {
     /// The start of the scans at `positions`, of which there is at least one.
-    pub(crate) fn new(
-        positions: Vec<Position>,
-        order: Order,
-        reduction: Option<Reduction>,
-    ) -> Self {
+    pub(crate) fn new(positions: Vec<Position>) -> Self {
+        let order = MergeOrder::Natural(Direction::Ascending);
         let stream = |position| Stream { position, buffer: VecDeque::new(), page_documents: 0 };
         let streams = positions.into_iter().map(stream).collect();
-        Self { streams, order, reduction, largest_page: 0, buffered_bytes: 0, merged: Vec::new() }
+        Self { streams, order, largest_page: 0, buffered_bytes: 0, merged: Vec::new() }
     }
 
-    pub(crate) fn order(&self) -> &Order {
+    /// Sets the order in which the shards return their documents, before the first page.
+    pub(crate) fn set_order(&mut self, order: MergeOrder) {
+        self.order = order;
+    }
+
+    pub(crate) fn order(&self) -> &MergeOrder {
         &self.order
     }
 
@@ -92,7 +80,7 @@ impl Scatter {
         let (mut empty, mut low): (Vec<_>, Vec<_>) = (0..self.streams.len())
             .filter(unfinished)
             .partition(|index| self.streams[*index].buffer.is_empty());
-        let is_unordered = matches!(self.order, Order::Any);
+        let is_unordered = matches!(self.order, MergeOrder::Any);
         if empty.is_empty() || !self.merged.is_empty() || (is_unordered && self.buffered_bytes > 0)
         {
             return Vec::new();
@@ -106,21 +94,17 @@ impl Scatter {
     }
 
     /// Returns the request for a stream's share of `documents` documents, and its position.
-    pub(crate) fn next_page(&self, index: usize, documents: u64) -> (&Position, Operation) {
+    pub(crate) fn next_page(&self, index: usize, documents: u64) -> (&Position, Scan) {
         let (stream, count) = (&self.streams[index], self.streams.len());
         // A shard may have more than its share, so each of its pages is larger than the last.
         let share = (documents / count as u64).saturating_add(2).saturating_mul(2);
         let mut scan =
             stream.position.next_page(share.max(2 * stream.page_documents as u64).min(documents));
         scan.bytes_max = match self.order {
-            Order::Any => PAGE_BYTES_MAX,
+            MergeOrder::Any => PAGE_BYTES_MAX,
             _ => (PAGES_BYTES / count).clamp(PAGE_BYTES_MIN, PAGE_BYTES_MAX),
         } as u32;
-        let operation = match &self.reduction {
-            Some(reduction) => Operation::Reduce(scan, reduction.clone()),
-            None => Operation::Scan(scan),
-        };
-        (&stream.position, operation)
+        (&stream.position, scan)
     }
 
     /// Takes in the page that [`Scatter::next_page`] requested, with the key of each document.
@@ -134,8 +118,8 @@ impl Scatter {
                 stream.buffer.push_back((key, detach_inline(document)));
             }
         }
-        if self.buffered_bytes > BUFFERS_BYTES_MAX && matches!(self.order, Order::Natural(_)) {
-            self.order = Order::Any;
+        if self.buffered_bytes > BUFFERS_BYTES_MAX && matches!(self.order, MergeOrder::Natural(_)) {
+            self.order = MergeOrder::Any;
         }
     }
 
@@ -149,7 +133,7 @@ impl Scatter {
     }
 
     fn merge(&mut self) {
-        let is_ordered = !matches!(self.order, Order::Any);
+        let is_ordered = !matches!(self.order, MergeOrder::Any);
         let blocks = |stream: &Stream| {
             is_ordered && stream.buffer.is_empty() && !stream.position.is_finished()
         };

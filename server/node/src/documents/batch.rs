@@ -12,7 +12,7 @@ use millpond_bson::{DOCUMENT_BYTES_MAX, Document};
 use millpond_partition::CoreStopped;
 use millpond_query::{
     Code, Error, Pipeline,
-    pipeline::Step,
+    pipeline::{Step, Work},
     request::{self, Page, Request, Requester, Subquery},
 };
 use millpond_resources::{Activity, MemoryPermit, bytes_of};
@@ -359,12 +359,18 @@ impl BatchBuilder<'_> {
         subquery: Option<Subquery>,
     ) -> Result<request::Response> {
         let open = self.cursor.subqueries.remove(&requester).filter(|_| subquery.is_none());
+        let started = u64::from(subquery.is_some());
         let mut open = match subquery {
             Some(subquery) => self.docs.plan_subquery(self.cursor, subquery).await?,
             None => open.ok_or_else(DocumentError::unexpected_response)?,
         };
         let limits = Limits { id: self.limits.id, ..Limits::INTERNAL };
+        let before = open.cursor.work();
         let (batch, progress) = self.docs.next_batch(&mut open.cursor, limits).await?;
+        let collection_scans = if open.is_scan { started } else { 0 };
+        let mut work = Work { subqueries: started, collection_scans, ..Work::default() };
+        work += open.cursor.work() - before;
+        self.cursor.count_subqueries(work);
         let has_more = progress == Progress::Open;
         let page = Page { documents: batch.documents, has_more, is_scan: open.is_scan };
         if has_more {

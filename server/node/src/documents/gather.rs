@@ -1,71 +1,45 @@
-//! Reads several shards: plans their scans and their stages, and requests their pages.
+//! Reads several shards: plans their scans, and requests their pages.
 
 use super::{
     Documents,
     concurrent::{IN_FLIGHT_MAX, try_join_all},
     error::{DocumentError, Result},
-    planning::plan_request,
-    query::{Explained, Query, ReadOptions},
-    selection::Selection,
+    query::{Explained, Query},
 };
-use crate::cursors::{Input, Order, Position, Scatter};
+use crate::cursors::{Input, Position, Scatter};
 use millpond_bson::{
-    ArrayRef, Document,
+    Document,
     key::{self, Direction},
 };
-use millpond_query::Pipeline;
+use millpond_query::pipeline::MergeOrder;
 use millpond_resources::{Activity, Charge, bytes_of, evaluator::Movable};
 use millpond_runtime::Rt;
-use millpond_shard::{
-    CommitTime, Operation, ReadConcern, Reduction, Response, Scanned, ShardId,
-    reduction::{self, Split},
-};
+use millpond_shard::{CommitTime, Operation, PlanRequest, ReadConcern, Response, Scanned, ShardId};
 use std::cell::Cell;
 
 /// Size of the pages that are read at once. Beyond it they are discarded, and read again later.
 const ROUND_BYTES_MAX: usize = 8 << 20;
 
 impl Documents<'_> {
-    /// Extends a query's scan of one shard to several, each with its own plan if there is a
-    /// `selection`. What the shards take over of `stages` is removed from the pipeline.
+    /// Extends a query's scan of one shard to several. With a `request`, each follows its own plan.
     pub(super) async fn spread(
         self,
         query: &mut Query,
-        pipeline: &mut Pipeline,
         shards: &[ShardId],
-        stages: ArrayRef<'_>,
-        selection: Option<Selection>,
-        options: &ReadOptions,
+        request: Option<Box<PlanRequest>>,
     ) -> Result<()> {
         let Input::Shard(first) = &query.cursor.input else { return Ok(()) };
-        let mut options = options.clone();
-        if options.concern == ReadConcern::Snapshot {
-            options.concern = ReadConcern::At(self.common_time(shards).await?);
-        }
-        let mut positions: Vec<_> =
-            shards.iter().map(|id| first.at(*id, options.concern)).collect();
-        let mut order = match first.direction() {
-            direction if query.plan.sorted_by_scan => Order::Id(direction),
-            direction => Order::Natural(direction),
+        let concern = match query.cursor.concern {
+            ReadConcern::Snapshot => ReadConcern::At(self.common_time(shards).await?),
+            concern => concern,
         };
-        if let Some(selection) = selection {
-            let request = plan_request(pipeline, selection, &options);
-            self.follow_plans(&mut positions, &request, &mut query.plan).await?;
-            if let Some(sort) = pipeline.leading_sort().filter(|_| query.plan.sorted_by_scan) {
-                order = Order::Sort(sort.clone(), Box::new(pipeline.context().fork()));
-                pipeline.remove_leading_sort();
-            }
+        let mut positions: Vec<_> = shards.iter().map(|id| first.at(*id, concern)).collect();
+        if let Some(mut request) = request {
+            request.concern = concern;
+            self.follow_plans(&mut positions, &Operation::Plan(request), &mut query.plan).await?;
         }
-        // The shards lack the variables, and only the router recognises a repeated document.
-        // Scores do not travel with documents.
-        let may_reduce = matches!(order, Order::Natural(_))
-            && pipeline.leading_filter().is_none_or(|filter| filter.root().text().is_none())
-            && options.variables.as_ref().is_none_or(Document::is_empty)
-            && !positions.iter().any(Position::repeats);
-        let reduction =
-            if may_reduce { self.divide(pipeline, stages, &mut order).await? } else { None };
-        query.cursor.input = Input::Shards(Box::new(Scatter::new(positions, order, reduction)));
-        query.cursor.snapshot = self.snapshot_time(options.concern);
+        query.cursor.input = Input::Shards(Box::new(Scatter::new(positions)));
+        query.cursor.snapshot = self.snapshot_time(concern);
         Ok(())
     }
 
@@ -92,31 +66,6 @@ impl Documents<'_> {
         explained.sorted_by_scan = all.iter().all(|(is_sorted, ..)| *is_sorted);
         explained.plans = all.into_iter().flat_map(|(_, plans, _)| plans).collect();
         Ok(())
-    }
-
-    /// Returns the stages for the shards, if there are any. Partial groups change the pipeline,
-    /// and need no order.
-    async fn divide(
-        self,
-        pipeline: &mut Pipeline,
-        stages: ArrayRef<'_>,
-        order: &mut Order,
-    ) -> Result<Option<Reduction>> {
-        let context = pipeline.context().fork();
-        let (collation, now_ms) = (context.collation().cloned(), context.now_ms());
-        let reduction = |stages| Reduction { stages, collation, now_ms };
-        let Some(Split { at_shards, at_router }) = reduction::groups(stages) else {
-            return Ok(reduction::top(stages).map(reduction));
-        };
-        let evaluator = self.core.evaluator();
-        let parse = evaluator.parse(move |effort| {
-            let context = context.clone();
-            context.set_effort(effort);
-            Pipeline::parse(at_router.view(), context)
-        });
-        *pipeline = self.until_deadline(async { Ok(parse.await?) }).await?;
-        *order = Order::Any;
-        Ok(Some(reduction(at_shards)))
     }
 
     /// Returns a time that follows every acknowledged write to these shards.
@@ -164,8 +113,8 @@ impl Documents<'_> {
         documents: u64,
         round: &Round,
     ) -> Result<Read> {
-        let (position, operation) = scatter.next_page(index, documents);
-        let page = match self.at_shard(position.shard, &operation).await? {
+        let (position, scan) = scatter.next_page(index, documents);
+        let page = match self.at_shard(position.shard, &Operation::Scan(scan)).await? {
             Some(Response::Scanned(page)) => page,
             Some(_) => return Err(DocumentError::unexpected_response()),
             None => return Ok(Read::Gone),
@@ -177,7 +126,7 @@ impl Documents<'_> {
         let (mut memory, mut keys) = (self.charge(), Vec::with_capacity(page.documents.len()));
         memory.resize(bytes, Activity::Running)?;
         let mut sort = match scatter.order() {
-            Order::Sort(sort, context) => Some(Movable::new((sort.clone(), context.fork()))),
+            MergeOrder::Sort(sort, context) => Some(Movable::new((sort.clone(), context.fork()))),
             _ => None,
         };
         for document in &page.documents {
@@ -199,11 +148,11 @@ impl Documents<'_> {
 }
 
 /// Completes the merge key of a document. Within a sort, `_id` orders the ties.
-fn append_id(key: &mut Vec<u8>, document: &Document, order: &Order) {
+fn append_id(key: &mut Vec<u8>, document: &Document, order: &MergeOrder) {
     let direction = match order {
-        Order::Any => return,
-        Order::Natural(direction) | Order::Id(direction) => *direction,
-        Order::Sort(..) => Direction::Ascending,
+        MergeOrder::Any => return,
+        MergeOrder::Natural(direction) | MergeOrder::Id(direction) => *direction,
+        MergeOrder::Sort(..) => Direction::Ascending,
     };
     key::append_with(key, document.get("_id").unwrap_or_default(), direction, None);
 }

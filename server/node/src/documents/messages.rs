@@ -41,7 +41,6 @@ impl Call {
                 Operation::StableOffset
                 | Operation::CheckUnexecuted { .. }
                 | Operation::Indexes(_)
-                | Operation::Reduce(..)
                 | Operation::Changes(_) => CallClass::Read,
                 Operation::Close { .. }
                 | Operation::AwaitTransactions

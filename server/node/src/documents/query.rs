@@ -1,21 +1,22 @@
-//! Parses and plans queries: which keys to scan, in which order, and through which pipeline.
+//! Turns a command into a query that is ready to run.
+//!
+//! The command is parsed into a logical plan. Then `planning` finds the shards and their indexes,
+//! and with that layout the plan is divided between shards and router.
 
 use super::{
     Documents,
     error::{DocumentError, Result},
-    pushdown::{keeps_ids, leading_match, scan_filter, shards_for, stages_of},
     resolve::{SHARDED_LIST, Target, is_computed},
-    selection::{Selection, outputs_of_projection, outputs_of_stages},
 };
 use crate::cursors::{Coverage, Cursor, Input, List, Position, Scope, WORKING_BYTES};
 use millpond_bson::{
-    Array, ArrayRef, Document, DocumentRef, Timestamp, ValueRef,
+    ArrayRef, Document, Timestamp, ValueRef,
     key::{self, Direction},
 };
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{
-    Code, Collator, Context, Error, Filter, KeyRange, Pipeline, bind_variables,
-    pipeline::{Find, Sink, Source, with_early_filters, with_implied_conditions},
+    Code, Collator, Context, Error, Fields, Filter, KeyRange, Pipeline, bind_variables,
+    pipeline::{Find, IdSelection, Layout, LogicalPlan, Outline, Rules, Sink, Source},
     plan::{self, Hint, Hints},
 };
 use millpond_resources::{Charge, evaluator::LARGE_STATEMENT_BYTES};
@@ -75,30 +76,20 @@ impl ReadOptions {
     }
 }
 
-/// Whether the shard must plan the reads of a pipeline. Otherwise they follow from `_id`.
-fn needs_plan(pipeline: &Pipeline, options: &ReadOptions) -> bool {
-    let (everything, hints, context) = (Filter::default(), &options.hints, pipeline.context());
-    let (filter, sort) =
-        (pipeline.leading_filter().unwrap_or(&everything), pipeline.leading_sort());
+/// Whether the shards must plan the reads of a query. Otherwise they follow from `_id`.
+pub(super) fn needs_plan(plan: &LogicalPlan, context: &Context, options: &ReadOptions) -> bool {
+    let (everything, hints) = (Filter::default(), &options.hints);
+    let (filter, sort) = (plan.scan_filter().unwrap_or(&everything), plan.scan().sort.as_ref());
     options.explains
-        || pipeline.vector_search().is_some()
+        || plan.vector_search().is_some()
         || !plan::Query { filter, sort, hints, outputs: None, context }.needs_no_index()
 }
 
-/// A pipeline with the `_id` ranges of its leading filter. A long `$in` makes these costly to
-/// derive, so that is part of parsing, which can move to the pool.
+/// A plan to which the rules were applied that do not depend on shards.
 struct ParsedQuery {
-    pipeline: Pipeline,
-    ranges: Vec<KeyRange>,
+    plan: LogicalPlan,
+    context: Context,
     charge: Charge,
-}
-
-fn with_id_ranges(pipeline: Pipeline) -> millpond_query::Result<(Pipeline, Vec<KeyRange>)> {
-    let ranges = match pipeline.leading_filter() {
-        Some(filter) => filter.id_ranges(pipeline.context())?,
-        None => vec![KeyRange::all()],
-    };
-    Ok((pipeline, ranges))
 }
 
 /// How a query gets its input.
@@ -126,9 +117,11 @@ pub struct Explained {
     pub plans: Vec<Document>,
     /// Whether the order of the scan replaces a sort.
     pub sorted_by_scan: bool,
-    /// Documents read from the shard.
+    /// The physical plan, with the counts of its stages. Requires [`ReadOptions::explains`].
+    pub outline: Option<Document>,
+    /// Documents read, also by subqueries.
     pub examined: u64,
-    /// Index entries read.
+    /// Index entries read, also by subqueries.
     pub keys: u64,
     /// Results.
     pub returned: u64,
@@ -139,6 +132,7 @@ pub struct Query {
     pub(super) namespace: String,
     pub(super) cursor: Box<Cursor>,
     pub(super) plan: Explained,
+    pub(super) outline: Option<Box<Outline>>,
     pub(super) output: Option<Namespace>,
 }
 
@@ -181,6 +175,29 @@ impl Query {
         Ok(())
     }
 
+    /// Divides a plan between the shards that this query reads and its cursor.
+    fn with_plan(
+        mut self,
+        ParsedQuery { plan, context, charge }: ParsedQuery,
+        layout: Layout,
+        spec_bytes: usize,
+        options: &ReadOptions,
+    ) -> Result<Self> {
+        let mut plan = Rules::ALL.place(plan, layout, &context)?;
+        self.outline = options.explains.then(|| Box::new(Outline::of(&plan)));
+        match (&mut self.cursor.input, plan.merge.take()) {
+            (Input::Shard(position), _) => position.set_stages(plan.at_shard.take()),
+            (Input::Shards(scatter), Some(order)) => {
+                scatter.positions_mut().for_each(|it| it.set_stages(plan.at_shard.clone()));
+                scatter.set_order(order);
+            }
+            _ => {}
+        }
+        self.cursor.set_charge(charge);
+        let start = if options.explains { Pipeline::counting } else { Pipeline::new };
+        self.through(start(plan, context), spec_bytes)
+    }
+
     fn through(mut self, pipeline: Pipeline, spec_bytes: usize) -> Result<Self> {
         let database = self.namespace.split('.').next().unwrap_or_default().to_owned();
         let output =
@@ -213,11 +230,9 @@ impl Documents<'_> {
             return Ok(self.scan(name, target, vec![range], None, options));
         }
         let natural = natural_order(&find.sort);
-        // A positional projection would refer to the added conditions too.
-        let implied = with_implied_conditions(find.filter.view()).filter(|_| !has_positional(find));
         // The copies keep the cursor from holding on to the whole request.
         let find = Find {
-            filter: implied.unwrap_or_else(|| find.filter.detach()),
+            filter: find.filter.detach(),
             sort: if natural.is_some() { Document::new() } else { find.sort.detach() },
             projection: find.projection.detach(),
             ..*find
@@ -226,22 +241,21 @@ impl Documents<'_> {
             [&find.filter, &find.sort, &find.projection].into_iter().chain(&options.variables);
         let spec_bytes = specs.map(Document::byte_len).sum();
         let mut options = options.clone();
-        if !find.projection.is_empty() {
-            options.outputs = outputs_of_projection(find.projection.view());
-        }
         if let Some(direction) = natural {
             options.hints.hint = Some(Hint::Natural(direction));
         }
-        let filter = find.filter.clone();
-        let stages = if is_sharded { stages_of(&find) } else { Array::new() };
-        let parse = move |context| Pipeline::find(&find, context);
+        let outputs = options
+            .outputs
+            .take()
+            .map_or(Fields::ALL, |names| names.into_iter().map(Into::into).collect());
+        let parse = move |context| {
+            Ok((LogicalPlan::find(&find, &context)?.with_result_fields(outputs.clone()), context))
+        };
         let mut parsed = self.parse_query(target.as_ref(), &options, parse).await?;
-        let query = self
-            .scan_for(&mut parsed, filter.view(), stages.view(), name, target, &options)
-            .await?;
-        let mut query = if natural.is_some() { query.in_natural_order() } else { query };
-        query.cursor.set_charge(parsed.charge);
-        query.through(parsed.pipeline, spec_bytes)
+        let (query, layout) =
+            self.scan_for(&mut parsed.plan, &parsed.context, name, target, &options).await?;
+        let query = if natural.is_some() { query.in_natural_order() } else { query };
+        query.with_plan(parsed, layout, spec_bytes, &options)
     }
 
     /// Plans an aggregation of a collection or, without one, of a source such as `$documents`.
@@ -263,42 +277,38 @@ impl Documents<'_> {
             return Box::pin(self.aggregate_view(view, stages, options)).await;
         }
         let lists_views = namespace.is_some_and(|name| is_computed(name, target.as_ref()));
-        let early = with_early_filters(stages);
-        let stages = early.as_ref().map_or(stages, Array::view);
         let copy = stages.to_array().detach();
         let collection = namespace.map(|namespace| namespace.collection().to_owned());
         let parse = move |context: Context| {
             let context = context.with_collection(collection.clone());
-            Pipeline::parse(copy.view(), context)
+            Ok((LogicalPlan::aggregate(copy.view(), &context)?, context))
         };
         let mut parsed = self.parse_query(target.as_ref(), options, parse).await?;
-        let pipeline = &parsed.pipeline;
-        let source = pipeline.source().clone();
+        let ParsedQuery { plan, context, .. } = &mut parsed;
+        let source = plan.source().clone();
         source.check_namespace(database, namespace.is_some())?;
-        let output = output_of(pipeline, database)?;
-        let mut query = if matches!(source, Source::Collection) {
+        let output = output_of(plan, database)?;
+        let (mut query, layout) = if matches!(source, Source::Collection) {
             let mut options = options.clone();
             let merges_into_source =
-                matches!(pipeline.sink(), Some(Sink::Merge(_))) && output.as_ref() == namespace;
-            let writes_behind_scan = keeps_ids(stages) && !needs_plan(pipeline, &options);
+                matches!(plan.sink(), Some(Sink::Merge(_))) && output.as_ref() == namespace;
+            let writes_behind_scan =
+                || plan.keeps_ids() && !plan.has_joins() && !needs_plan(plan, context, &options);
             if merges_into_source
-                && !writes_behind_scan
+                && !writes_behind_scan()
                 && self.snapshot_time(options.concern).is_none()
             {
                 // The scan would meet the pipeline's own results, possibly for ever.
                 options.concern = ReadConcern::Snapshot;
             }
-            options.outputs = outputs_of_stages(stages);
-            self.scan_for(&mut parsed, leading_match(stages), stages, name, target, &options)
-                .await?
+            self.scan_for(plan, context, name, target, &options).await?
         } else {
-            self.scan(name, None, Vec::new(), None, options)
+            (self.scan(name, None, Vec::new(), None, options), Layout::UNSTORED)
         };
         query.output = output;
-        query.cursor.set_charge(parsed.charge);
         let spec_bytes =
             stages.byte_len() + options.variables.as_ref().map_or(0, Document::byte_len);
-        let mut query = query.through(parsed.pipeline, spec_bytes)?;
+        let mut query = query.with_plan(parsed, layout, spec_bytes, options)?;
         match (source, namespace) {
             (Source::CollStats(wanted), Some(of)) => {
                 query.feed(self.collection_stats(of, &wanted).await?)
@@ -367,19 +377,27 @@ impl Documents<'_> {
         self,
         target: Option<&Target>,
         options: &ReadOptions,
-        parse: impl Fn(Context) -> millpond_query::Result<Pipeline> + Clone + Send + 'static,
+        parse: impl Fn(Context) -> millpond_query::Result<(LogicalPlan, Context)>
+        + Clone
+        + Send
+        + 'static,
     ) -> Result<ParsedQuery> {
-        let (parse, mut charge) = (move |context| with_id_ranges(parse(context)?), self.charge());
+        // The rules can be costly, as for a long `$in`, so they move to the pool with the parsing.
+        let parse = move |context| {
+            let (plan, context) = parse(context)?;
+            Ok((Rules::ALL.optimize(plan, &context)?, context))
+        };
+        let mut charge = self.charge();
         loop {
-            let (pipeline, ranges) = self.parse(target, options, parse.clone()).await?;
+            let (plan, context) = self.parse(target, options, parse.clone()).await?;
             // The shard parses the filter too.
-            let bytes = 2 * pipeline.memory_bytes() + size_of_val(&*ranges);
+            let bytes = 2 * context.reserved_bytes() + plan.memory_bytes();
             let is_small = bytes < LARGE_STATEMENT_BYTES || options.enclosing.is_some();
-            let bytes = bytes + if pipeline.is_buffering() { 2 * WORKING_BYTES } else { 0 };
+            let bytes = bytes + if plan.is_buffering() { 2 * WORKING_BYTES } else { 0 };
             if is_small || charge.try_admit(bytes) {
-                return Ok(ParsedQuery { pipeline, ranges, charge });
+                return Ok(ParsedQuery { plan, context, charge });
             }
-            drop((pipeline, ranges));
+            drop((plan, context));
             let admitted = async {
                 charge.admit(bytes).await;
                 Ok(())
@@ -444,49 +462,8 @@ impl Documents<'_> {
         }
     }
 
-    /// Plans the scan that feeds a pipeline which begins with `filter`. The shards of a sharded
-    /// collection may execute some of `stages`, with which the pipeline begins.
-    async fn scan_for(
-        self,
-        ParsedQuery { pipeline, ranges, .. }: &mut ParsedQuery,
-        filter: DocumentRef<'_>,
-        stages: ArrayRef<'_>,
-        namespace: String,
-        target: Option<Target>,
-        options: &ReadOptions,
-    ) -> Result<Query> {
-        let (collation, is_planned) =
-            (options.collation_in(target.as_ref()), needs_plan(pipeline, options));
-        // A list may take the place of a missing collection, and has no order.
-        let order = if is_planned || target.is_none() { None } else { pipeline.take_id_order() };
-        let sharded = target.as_ref().filter(|target| target.is_sharded());
-        let shards = sharded.map(|target| shards_for(target, pipeline)).transpose()?;
-        let mut query = self.scan(namespace, target, std::mem::take(ranges), order, options);
-        if let Input::Shard(position) = &mut query.cursor.input
-            && query.plan.access != Access::IdLookup
-        {
-            position.filter = scan_filter(filter, collation.clone(), pipeline.context());
-        }
-        let selection = is_planned.then(|| {
-            let (filter, outputs) = (filter.to_document(), options.outputs.clone());
-            Selection { filter, collation, outputs }
-        });
-        match (shards.as_deref(), &mut query.cursor.input) {
-            (Some([only]), Input::Shard(position)) => position.shard = *only,
-            (Some(shards), _) => {
-                let spread = self.spread(&mut query, pipeline, shards, stages, selection, options);
-                return Box::pin(spread).await.map(|()| query);
-            }
-            (None, _) => {}
-        }
-        if let Some(selection) = selection {
-            Box::pin(self.follow_plan(&mut query, pipeline, selection, options)).await?;
-        }
-        Ok(query)
-    }
-
     /// Plans a query that returns the documents in `ranges` as they are.
-    fn scan(
+    pub(super) fn scan(
         self,
         namespace: String,
         target: Option<Target>,
@@ -507,7 +484,7 @@ impl Documents<'_> {
         let mut cursor = Box::new(Cursor::new(input, self.charge()));
         cursor.concern = options.concern;
         cursor.snapshot = self.snapshot_time(options.concern);
-        let query = Query { namespace, cursor, plan, output: None };
+        let query = Query { namespace, cursor, plan, outline: None, output: None };
         let is_natural = access == Access::CollectionScan && order.is_none();
         if is_natural { query.in_natural_order() } else { query }
     }
@@ -531,10 +508,6 @@ fn exact_range(find: &Find) -> Option<KeyRange> {
     }
 }
 
-fn has_positional(find: &Find) -> bool {
-    find.projection.iter().any(|(path, _)| path.ends_with(b".$"))
-}
-
 /// Recognises `{$natural: ±1}`: the order of the keys, which no collation changes.
 pub(super) fn natural_order(sort: &Document) -> Option<Direction> {
     match sort.get("$natural").filter(|_| sort.len() == 1)?.as_i32()? {
@@ -552,16 +525,16 @@ fn takes_view_itself(stages: ArrayRef<'_>) -> bool {
     })
 }
 
-fn output_of(pipeline: &Pipeline, database: &str) -> Result<Option<Namespace>> {
-    let Some(into) = pipeline.sink().map(Sink::target) else { return Ok(None) };
+fn output_of(plan: &LogicalPlan, database: &str) -> Result<Option<Namespace>> {
+    let Some(into) = plan.sink().map(Sink::target) else { return Ok(None) };
     Ok(Some(Namespace::new(into.database.as_deref().unwrap_or(database), &into.collection)?))
 }
 
 fn access_to(ranges: &[KeyRange]) -> Access {
-    match ranges {
-        [] => Access::Nothing,
-        [one] if one.as_point().is_some() => Access::IdLookup,
-        [one] if one.is_all() => Access::CollectionScan,
-        _ => Access::IdRanges,
+    match IdSelection::of(ranges) {
+        IdSelection::Nothing => Access::Nothing,
+        IdSelection::One => Access::IdLookup,
+        IdSelection::Ranges => Access::IdRanges,
+        IdSelection::All => Access::CollectionScan,
     }
 }

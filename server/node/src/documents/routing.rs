@@ -98,7 +98,7 @@ impl Documents<'_> {
         let Some(transaction) = &self.caller.transaction else { return Ok(None) };
         let is_write = match operation {
             Operation::Write(_) | Operation::Transaction(_, Command::Join) => true,
-            Operation::Scan(_) | Operation::Plan(_) | Operation::Reduce(..) => false,
+            Operation::Scan(_) | Operation::Plan(_) => false,
             _ => return Ok(None),
         };
         let group = self.core.group_of(id).ok_or_else(DocumentError::collection_gone)?;
@@ -147,12 +147,6 @@ impl Documents<'_> {
         let response = if let Some((home, address)) = home.flatten() {
             Box::pin(self.core.write_at_home(home, address, request)).await?
         } else if to.node == self.this_node() {
-            if let Operation::Scan(scan) = &mut request.operation
-                && !self.core.has_several_shards(id)
-            {
-                // It would save no traffic, and burden the one core that the shard has.
-                scan.filter = None;
-            }
             self.core.execute_on_this_node(id, request).await?
         } else {
             if let Operation::Changes(read) = &mut request.operation {
@@ -218,10 +212,6 @@ impl Core {
             core.execute_on_shard(group, request).await
         };
         self.watch_at(owner, execute).await.map_err(|stopped| unavailable(&stopped, true))?
-    }
-
-    fn has_several_shards(&self, id: ShardId) -> bool {
-        self.with_shard(ShardId { number: 1, ..id }, |_| ()).is_some()
     }
 
     pub(crate) fn group_of(&self, id: ShardId) -> Option<GroupId> {

@@ -109,11 +109,11 @@ impl Documents<'_> {
     pub async fn explain(self, mut query: Query, execute: bool) -> Result<Explained> {
         if execute {
             query.plan.returned = self.drain(&mut query.cursor, async |_| Ok(())).await?.value;
-            for position in query.cursor.positions() {
-                query.plan.examined += position.examined();
-                query.plan.keys += position.keys();
-            }
+            let work = query.cursor.work();
+            (query.plan.keys, query.plan.examined) = (work.keys, work.documents);
         }
+        let counts = execute.then(|| query.cursor.counts());
+        query.plan.outline = query.outline.map(|outline| outline.to_document(counts.as_ref()));
         Ok(query.plan)
     }
 

@@ -10,11 +10,14 @@ use crate::{
 };
 use millpond_bson::{Document, array, doc, key::Direction};
 use millpond_metadata::catalog::Namespace;
-use millpond_query::KeyRange;
+use millpond_query::{
+    KeyRange,
+    pipeline::{Find, ShardStages},
+};
 use millpond_runtime::{Rt, rt::timeout, sim::Sim};
 use millpond_shard::{
-    Action, Image, Modify, Operation, ReadConcern, Request, Response, Scan, ScanFilter, Statement,
-    Write, transaction::Event,
+    Action, Image, Modify, Operation, ReadConcern, Request, Response, Scan, Statement, Write,
+    transaction::Event,
 };
 use millpond_wire::messages::CreateTopic;
 use std::time::Duration;
@@ -75,6 +78,77 @@ async fn off_core<T>(docs: Docs<'_>, work: impl Future<Output = Result<T>>) -> T
     work.await.expect("the work succeeds")
 }
 
+/// Adds the documents `{_id: n, n: n % 10}` for `n` from 1000 to 2999.
+async fn insert_numbers(docs: Docs<'_>) {
+    let statements =
+        (1000..3000).map(|n| Statement::Insert(doc! {"_id": n, "n": n % 10})).collect();
+    docs.write(&orders(), Write { statements, ..Write::default() }, true).await.expect("written");
+}
+
+#[test]
+fn scan_of_100_pages_parses_its_filter_once_and_copies_only_matches() {
+    run(async |docs| {
+        insert_numbers(docs).await;
+        let before = docs.core.shards.snapshot();
+        let find = Find { filter: doc! {"n": 9}, ..Find::default() };
+        let query = docs.find(&orders(), &find, &ReadOptions::default()).await.expect("planned");
+        let options = CursorOptions { batch_size: Some(2), ..CursorOptions::default() };
+        let mut batch = docs.open(query, options).await.expect("the query starts");
+        let mut results = batch.documents.clone();
+        while batch.cursor != 0 {
+            batch = docs.get_more(batch.cursor, "shop.orders", Some(2)).await.expect("it goes on");
+            results.extend_from_slice(&batch.documents);
+        }
+        let expected = (1009..3000).step_by(10).map(|id| doc! {"_id": id, "n": 9});
+        assert_eq!(results, Vec::from_iter(expected));
+        let after = docs.core.shards.snapshot();
+        // One read is the request for the plan. The first match of each page needs no copy.
+        assert_eq!((after.reads - before.reads, after.examined - before.examined), (101, 2001));
+        assert_eq!((after.stages_parsed, after.copied), (1, 100));
+    });
+}
+
+#[test]
+fn read_of_one_id_is_one_request_without_stages() {
+    run(async |docs| {
+        for projection in [doc! {}, doc! {"n": 1}] {
+            let (before, options) = (docs.core.shards.snapshot(), ReadOptions::default());
+            let is_plain = projection.is_empty();
+            let find = Find { filter: doc! {"_id": 1}, projection, ..Find::default() };
+            let query = docs.find(&orders(), &find, &options).await.expect("planned");
+            assert_eq!(query.source().is_none(), is_plain, "a plain read has no pipeline");
+            let batch = docs.open(query, CursorOptions::default()).await.expect("it is read");
+            assert_eq!(batch.documents, [doc! {"_id": 1, "n": 400}]);
+            let after = docs.core.shards.snapshot();
+            assert_eq!((after.reads - before.reads, after.stages_parsed, after.copied), (1, 0, 0));
+        }
+    });
+}
+
+#[test]
+fn explain_counts_each_stage_and_its_subqueries() {
+    run(async |docs| {
+        insert_numbers(docs).await;
+        let join = doc! {"from": "orders", "localField": "_id", "foreignField": "_id", "as": "j"};
+        let stages = array![{"$lookup": &join}, {"$match": {"n": 9}}, {"$count": "all"}];
+        let options = ReadOptions { explains: true, ..ReadOptions::default() };
+        let query = docs.aggregate("shop", Some(&orders()), stages.view(), &options).await;
+        let explained = docs.explain(query.expect("planned"), true).await.expect("executed");
+        let subqueries =
+            doc! {"count": 200, "collectionScans": 0, "keysExamined": 0, "docsExamined": 200};
+        let expected = doc! {
+            "rules": ["early_filters", "scan_filter", "filter_at_shard"],
+            "scan": {"ids": "all", "filter": {"n": 9}, "keysExamined": 0, "docsExamined": 2001},
+            "atShard": [{"$match": {"n": 9}, "nReturned": 200}],
+            "atRouter": [
+                {"$lookup": join, "nReturned": 200, "subqueries": subqueries},
+                {"$count": "all", "nReturned": 1},
+            ],
+        };
+        assert_eq!((explained.outline, explained.examined), (Some(expected), 2201));
+    });
+}
+
 #[test]
 fn long_reads_leave_the_core() {
     run(async |docs| {
@@ -92,14 +166,17 @@ fn long_reads_leave_the_core() {
             ranges: vec![KeyRange::all()],
             direction: Direction::Ascending,
             resume_after: None,
-            filter: Some(ScanFilter { filter: doc! {"$expr": square("$n")}, ..Default::default() }),
+            stages: Some(ShardStages {
+                stages: vec![doc! {"$match": {"$expr": square("$n")}}],
+                ..ShardStages::default()
+            }),
             documents_max: 1,
             bytes_max: 1,
             concern: ReadConcern::Committed,
             order: millpond_shard::Order::Keys,
         });
         let shard = docs.lookup(&orders()).expect("it exists").shard(0);
-        // Only the request of another node brings its filter to the shard.
+        // The router would keep a filter that can fail.
         let cluster_time = docs.core.cluster_time();
         let request =
             Request { operation: scan, timeout_ms: u32::MAX, cluster_time, membership: None };

@@ -7,7 +7,7 @@ use crate::{
 };
 use millpond_bson::{Document, doc, key::Direction};
 use millpond_metadata::catalog::{Collection, CollectionChange, Namespace};
-use millpond_query::{Context, Filter};
+use millpond_query::{Context, Filter, pipeline::ShardStages};
 use millpond_resources::Activity;
 use millpond_runtime::{GroupId, Rt, SchedulingClass, sim::Sim};
 use millpond_shard::*;
@@ -135,7 +135,7 @@ fn scan(filter: Document) -> Scan {
         ranges: ranges.expect("a valid filter"),
         direction: Direction::Ascending,
         resume_after: None,
-        filter: Some(ScanFilter { filter, ..ScanFilter::default() }),
+        stages: Some(ShardStages { stages: vec![doc! { "$match": filter }], ..Default::default() }),
         documents_max: u32::MAX,
         bytes_max: u32::MAX,
         concern: ReadConcern::Committed,
@@ -234,6 +234,27 @@ fn retry_repeats_the_outcomes_in_a_race_and_after_a_restart() {
         assert_eq!(shard.failure_code(Operation::Write(attempt(1, 4))).await, 225);
         shard.write(attempt(2, 5)).await;
         assert_eq!(shard.all().await[0], doc! { "_id": 1, "n": 3 }, "another user's session");
+    });
+}
+
+#[test]
+fn pages_of_groups_and_sorts_share_one_parse_and_copy_nothing() {
+    run(&Sim::new(7), async |shard| {
+        shard.write(inserts(0..100)).await;
+        let group = vec![doc! { "$group": { "_id": null, "n": { "$min": "$n" } } }];
+        for stages in [group, vec![doc! { "$sort": { "n": 1 } }, doc! { "$limit": 1 }]] {
+            let (before, counts) = (shard.core.shards.snapshot(), vec![1; stages.len()]);
+            let stages = Some(ShardStages { stages, ..ShardStages::default() });
+            let mut next = Scan { stages, bytes_max: 1, ..scan(doc! {}) };
+            for id in 0..100 {
+                let page = shard.page(next.clone()).await;
+                assert_eq!(Vec::from_iter(page.documents.iter().map(|it| int(it, "n"))), [-id]);
+                assert_eq!(page.stage_counts, counts);
+                next.resume_after = page.resume_after;
+            }
+            let after = shard.core.shards.snapshot();
+            assert_eq!((after.stages_parsed, after.copied), (before.stages_parsed + 1, 0));
+        }
     });
 }
 

@@ -7,7 +7,8 @@
 use crate::{execution::Execution, failure::Result};
 use bytes::Bytes;
 use millpond_bson::{doc, key::Direction};
-use millpond_query::{Code, Error};
+use millpond_query::{Code, Error, pipeline::ShardPipeline};
+use millpond_resources::evaluator::Movable;
 use millpond_runtime::{Offset, Rt};
 use millpond_shard::{
     Action, CommitTime, Modify, Order, Scan, Scanned, Statement, Totals, entry::position_key,
@@ -22,7 +23,12 @@ const PAGE_BYTES_MAX: usize = 16 << 20;
 const EVICTED_MAX: usize = 64;
 
 /// Reads one page in the order of insertion, at a time that the caller has pinned.
-pub(crate) async fn scan(shard: &Execution<'_>, scan: &Scan, time: CommitTime) -> Result<Scanned> {
+pub(crate) async fn scan(
+    shard: &Execution<'_>,
+    scan: &Scan,
+    mut stages: Option<&mut Movable<ShardPipeline>>,
+    time: CommitTime,
+) -> Result<Scanned> {
     let (storage, at) = (shard.replica.storage(), Time(time.0));
     let rows_max = (scan.documents_max as usize).clamp(1, PAGE_ROWS_MAX);
     let mut rows = millpond_store::Scan { at, rows_max, ..storage.positions() };
@@ -54,11 +60,10 @@ pub(crate) async fn scan(shard: &Execution<'_>, scan: &Scan, time: CommitTime) -
         let entry = storage.get(&row.value, at).await?;
         if let Some(entry) = entry.filter(|entry| is_at(entry.position, &row.key)) {
             let (document, _memory) = shard.examine(&entry).await?;
-            page.documents.push(if entry.document.is_some() {
-                document.detach()
-            } else {
-                document
-            });
+            if shard.accepts(stages.as_deref_mut(), &document).await? {
+                let is_inline = entry.document.is_some();
+                page.documents.push(if is_inline { shard.copy(&document) } else { document });
+            }
             bytes += entry.bytes;
         }
         page.examined += 1;

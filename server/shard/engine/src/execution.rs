@@ -12,10 +12,10 @@ use crate::{
 };
 use millpond_bson::{Document, ObjectId};
 use millpond_partition::{NodeError, Partition};
-use millpond_query::{Context, index::IndexId};
+use millpond_query::{Context, index::IndexId, pipeline::ShardPipeline};
 use millpond_resources::{
     MemoryPermit, MemoryPlan, Pool,
-    evaluator::{Evaluator, LARGE_STATEMENT_BYTES},
+    evaluator::{Evaluator, LARGE_STATEMENT_BYTES, Movable},
 };
 use millpond_runtime::{GroupId, Offset, Rt, Runtime};
 use millpond_shard::{
@@ -24,6 +24,7 @@ use millpond_shard::{
     entry::Entry,
     evaluate::Plan,
     indexes::Phase,
+    stage_cache::StageCache,
     time::{FUTURE_MS_MAX, UNAWAITED_MS_MAX},
     transaction::{Membership, View, write_conflict},
 };
@@ -89,6 +90,7 @@ pub struct Resources {
     /// Memory for the parsed form of large updates and deletes.
     statements: Pool,
     pub(crate) ballots: RefCell<Ballots>,
+    pub(crate) stages: RefCell<StageCache>,
     counters: RefCell<DocumentSnapshot>,
     last_object_id: Cell<Option<u64>>,
 }
@@ -101,6 +103,7 @@ impl Resources {
             loads: Pool::new(plan.document_loads),
             statements: Pool::new(plan.statements),
             ballots: RefCell::default(),
+            stages: RefCell::default(),
             counters: RefCell::default(),
             last_object_id: Cell::new(None),
         }
@@ -359,6 +362,22 @@ impl<'a> Execution<'a> {
             None => Some(self.resources.loads.take(entry.bytes).await),
         };
         Ok((self.load(entry).await?, memory))
+    }
+
+    /// Returns whether a document passes the filter of a scan's stages, if it has any.
+    pub(crate) async fn accepts(
+        &self,
+        stages: Option<&mut Movable<ShardPipeline>>,
+        document: &Document,
+    ) -> Result<bool> {
+        let Some(stages) = stages else { return Ok(true) };
+        Ok(self.evaluator.apply(stages, document, ShardPipeline::accepts).await?)
+    }
+
+    /// Copies a document out of its page of the store.
+    pub(crate) fn copy(&self, document: &Document) -> Document {
+        self.resources.count(|counters| counters.copied += 1);
+        document.detach()
     }
 
     /// Returns the document of a record, unless log compaction has removed it.

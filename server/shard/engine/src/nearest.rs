@@ -27,7 +27,7 @@ pub(crate) async fn plan(
     spec: Document,
     time: CommitTime,
 ) -> Result<Choice> {
-    let (collation, indexes) = (request.filter.collation.clone(), shard.search_indexes().await?);
+    let (collation, indexes) = (request.collation.clone(), shard.search_indexes().await?);
     let parse =
         move |effort| parse_vector_search(&spec, collation.as_ref(), indexes.clone(), effort);
     let dropped = || Error::new(Code::QUERY_PLAN_KILLED, "the query's index was dropped");

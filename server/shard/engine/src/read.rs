@@ -15,12 +15,11 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_bson::key::Direction;
-use millpond_query::{Code, Error, KeyRange, plan::Leg};
+use millpond_query::{Code, Error, KeyRange, pipeline::ShardPipeline, plan::Leg};
 use millpond_resources::evaluator::Movable;
 use millpond_runtime::Rt;
 use millpond_shard::{
-    CommitTime, Order, PlanRequest, Planned, ReadConcern, Response, Scan, Scanned,
-    evaluate::Matcher, planning::Read,
+    CommitTime, Order, PlanRequest, Planned, ReadConcern, Response, Scan, Scanned, planning::Read,
 };
 
 /// Size at which a page ends, whatever the request allows.
@@ -52,20 +51,19 @@ pub(crate) async fn plan(shard: &Execution<'_>, request: PlanRequest) -> Result<
     Ok(Response::Planned(Planned { access, time, plans }))
 }
 
-/// Reads one page. Its documents share buffers, so a caller that keeps only some must copy them.
-pub(crate) async fn scan(shard: &Execution<'_>, mut scan: Scan) -> Result<Response> {
+/// Reads one page of the documents that pass the filter of `stages`. They may share buffers, so a
+/// caller that keeps only some must copy them.
+pub(crate) async fn scan(
+    shard: &Execution<'_>,
+    mut scan: Scan,
+    mut stages: Option<&mut Movable<ShardPipeline>>,
+) -> Result<Scanned> {
     let scope = (scan.index.is_none() && scan.order == Order::Keys).then_some(&scan.ranges[..]);
     let (time, storage) = (read_time(shard, scan.concern, scope).await?, shard.replica.storage());
     let _snapshot = storage.try_pin(time)?;
     if scan.order != Order::Keys {
         let _snapshot = storage.pin(time)?;
-        return Box::pin(capped::scan(shard, &scan, time)).await.map(Response::Scanned);
-    }
-    let mut matcher = None;
-    if let Some(filter) = scan.filter {
-        let seed = shard.rt().rand();
-        let parse = move |effort| Matcher::for_scan(&filter, time, seed, effort);
-        matcher = Some(Movable::new(shard.evaluator.parse(parse).await?));
+        return Box::pin(capped::scan(shard, &scan, stages, time)).await;
     }
     if let Some(key) = &scan.resume_after {
         skip_through(&mut scan.ranges, key, scan.direction);
@@ -76,7 +74,8 @@ pub(crate) async fn scan(shard: &Execution<'_>, mut scan: Scan) -> Result<Respon
     let leg = Leg { index: scan.index, ranges: scan.ranges };
     let mut reader = Reader::open(shard, leg, scan.direction, time, documents_max + 1).await?;
     let (mut page, mut bytes, mut examined_bytes) = (Scanned { time, ..Scanned::default() }, 0, 0);
-    let skips_rows = matcher.is_some() || !reader.returns_whole_pages();
+    let skips_rows =
+        stages.as_ref().is_some_and(|it| it.has_filter()) || !reader.returns_whole_pages();
     while let Some(mut found) = reader.next().await? {
         page.keys += u64::from(scan.index.is_some());
         let entry = match scan.is_covered.then(|| found.copy()).flatten() {
@@ -88,16 +87,12 @@ pub(crate) async fn scan(shard: &Execution<'_>, mut scan: Scan) -> Result<Respon
         };
         let (document, _memory) = shard.examine(&entry).await?;
         examined_bytes += entry.bytes;
-        let is_match = match &mut matcher {
-            Some(matcher) => shard.evaluator.apply(matcher, &document, |m, d| m.matches(d)).await?,
-            None => true,
-        };
-        if is_match {
+        if shard.accepts(stages.as_deref_mut(), &document).await? {
             bytes += entry.bytes;
             // Rare matches would each keep a page of the store in memory. The first may, which
             // saves a point read the copy.
             let needs_copy = skips_rows && entry.document.is_some() && !page.documents.is_empty();
-            page.documents.push(if needs_copy { document.detach() } else { document });
+            page.documents.push(if needs_copy { shard.copy(&document) } else { document });
         }
         let is_full = page.documents.len() >= documents_max || bytes >= bytes_max;
         if is_full
@@ -109,7 +104,7 @@ pub(crate) async fn scan(shard: &Execution<'_>, mut scan: Scan) -> Result<Respon
         }
     }
     page.resume_after = page.resume_after.or(reader.stopped_at);
-    Ok(Response::Scanned(page))
+    Ok(page)
 }
 
 /// Returns the number and the size of the documents.

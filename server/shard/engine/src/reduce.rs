@@ -1,13 +1,18 @@
-//! Passes a page of a scan through the first stages of its query: a sort with a limit, or a group.
+//! Passes a page of a scan through the stages that its query has given to the shard.
 //!
-//! The page ends when the stages hold its size limit, so it may cover many pages of a plain scan.
+//! A filter runs on the store's pages while they are read. A sort with a limit, or a group, then
+//! takes the matches, and copies what it keeps. Its page ends when it holds the size limit, so that
+//! may cover many pages of a plain scan.
 
 use crate::{execution::Execution, failure::Result, read};
-use millpond_bson::{Array, Document};
-use millpond_query::{Code, Collator, Context, Error, Pipeline, pipeline::Step};
+use millpond_bson::Document;
+use millpond_query::{
+    Code, Error,
+    pipeline::{ShardPipeline, ShardStages, Step},
+};
 use millpond_resources::{Activity, Charge, bytes_of, evaluator::Movable};
 use millpond_runtime::Rt;
-use millpond_shard::{ReadConcern, Reduction, Response, Scan, Scanned, entry::detach_inline};
+use millpond_shard::{ReadConcern, Scan, Scanned};
 
 /// Size of the plain pages that feed the stages.
 const INPUT_BYTES_MAX: u32 = 128 << 10;
@@ -17,28 +22,52 @@ const EXAMINED_MAX: u64 = 100_000;
 /// Memory of the stages at which the query fails. Their results must fit into one response.
 const STAGES_BYTES_MAX: usize = 17 << 20;
 
-/// Reads one page, and returns the results of the reduction in place of its documents.
-pub(crate) async fn reduce(
+/// Reads one page, and returns the results of the stages in place of its documents.
+pub(crate) async fn scan(
+    shard: &Execution<'_>,
+    scan: Scan,
+    request: ShardStages,
+) -> Result<Scanned> {
+    let cached = shard.resources.stages.borrow_mut().take(&request);
+    let (key, parsed) = match cached {
+        Some(cached) => cached,
+        None => parse(shard, request.detach()).await?,
+    };
+    let mut stages = Movable::new(parsed);
+    let page = match stages.reduces() {
+        true => Box::pin(reduce(shard, scan, &mut stages)).await?,
+        false => read::scan(shard, scan, Some(&mut stages)).await?,
+    };
+    let stage_counts = stages.counts();
+    shard.resources.stages.borrow_mut().put(key, stages.into_inner());
+    Ok(Scanned { stage_counts, ..page })
+}
+
+async fn parse(shard: &Execution<'_>, key: ShardStages) -> Result<(ShardStages, ShardPipeline)> {
+    shard.resources.count(|counters| counters.stages_parsed += 1);
+    let text = key.clone();
+    Ok((key, shard.evaluator.parse(move |effort| ShardPipeline::parse(&text, effort)).await?))
+}
+
+async fn reduce(
     shard: &Execution<'_>,
     mut scan: Scan,
-    reduction: Reduction,
-) -> Result<Response> {
-    let (mut stages, mut page) = (Stages::parse(shard, reduction).await?, Scanned::default());
-    let held_max = scan.bytes_max.min(1 << 20) as usize;
+    stages: &mut Movable<ShardPipeline>,
+) -> Result<Scanned> {
+    stages.rest().set_memory_limit(STAGES_BYTES_MAX);
+    let mut results =
+        Results { documents: Vec::new(), bytes: 0, charge: shard.host.query_memory() };
+    let (mut page, held_max) = (Scanned::default(), scan.bytes_max.min(1 << 20) as usize);
     (scan.documents_max, scan.bytes_max) = (1024, scan.bytes_max.min(INPUT_BYTES_MAX));
     for _ in 0..INPUTS_MAX {
-        let Response::Scanned(mut input) = read::scan(shard, scan.clone()).await? else {
-            unreachable!("a scan returns a page")
-        };
-        for document in input.documents.drain(..) {
-            stages.pipeline.push(detach_inline(document));
-        }
-        stages.run().await?;
+        let mut input = read::scan(shard, scan.clone(), Some(stages)).await?;
+        input.documents.drain(..).for_each(|document| stages.rest().push(document));
+        results.pull(shard, stages).await?;
         let (examined, keys) = (page.examined + input.examined, page.keys + input.keys);
         page = Scanned { examined, keys, ..input };
         if page.resume_after.is_none()
             || examined.max(keys) >= EXAMINED_MAX
-            || stages.held() >= held_max
+            || stages.rest().stage_bytes() + results.bytes >= held_max
         {
             break;
         }
@@ -48,52 +77,32 @@ pub(crate) async fn reduce(
             _ => ReadConcern::Committed,
         };
     }
-    stages.pipeline.finish();
-    stages.run().await?;
-    Ok(Response::Scanned(Scanned { documents: stages.results, ..page }))
+    stages.rest().finish();
+    results.pull(shard, stages).await?;
+    Ok(Scanned { documents: results.documents, ..page })
 }
 
-/// A running reduction, and its memory.
-struct Stages<'a> {
-    shard: &'a Execution<'a>,
-    pipeline: Movable<Pipeline>,
-    results: Vec<Document>,
-    results_bytes: usize,
+/// The results of one page, and the memory of these and of the stages.
+struct Results {
+    documents: Vec<Document>,
+    bytes: usize,
     charge: Charge,
 }
 
-impl<'a> Stages<'a> {
-    async fn parse(shard: &'a Execution<'a>, reduction: Reduction) -> Result<Self> {
-        let Reduction { stages, collation, now_ms } = reduction;
-        let (stages, time, seed) = (Array::from_iter(stages), shard.now(), shard.rt().rand());
-        let parse = move |effort| {
-            let collator = collation.as_ref().map(Collator::parse).transpose()?.flatten();
-            let context = Context::new(now_ms, time.into(), seed).with_collator(collator);
-            context.set_effort(effort);
-            Pipeline::parse(stages.view(), context)
-        };
-        let mut pipeline = Movable::new(shard.evaluator.parse(parse).await?);
-        pipeline.set_memory_limit(STAGES_BYTES_MAX);
-        let charge = shard.host.query_memory();
-        Ok(Self { shard, pipeline, results: Vec::new(), results_bytes: 0, charge })
-    }
-
-    /// Memory of what the stages have kept of their input.
-    fn held(&self) -> usize {
-        let parsed = self.pipeline.context().reserved_bytes();
-        self.pipeline.memory_bytes().saturating_sub(parsed) + self.results_bytes
-    }
-
+impl Results {
     /// Works until the stages need input or have ended.
-    async fn run(&mut self) -> Result<()> {
+    async fn pull(
+        &mut self,
+        shard: &Execution<'_>,
+        stages: &mut Movable<ShardPipeline>,
+    ) -> Result<()> {
         loop {
-            let bytes = self.pipeline.memory_bytes() + self.results_bytes;
-            self.charge.resize(bytes, Activity::Running)?;
-            self.shard.rt().yield_if_needed().await;
-            match self.shard.evaluator.apply(&mut self.pipeline, &(), |all, ()| all.step()).await? {
-                Step::Document(result) if self.results_bytes <= STAGES_BYTES_MAX => {
-                    self.results_bytes += bytes_of(&result);
-                    self.results.push(result);
+            self.charge.resize(stages.rest().memory_bytes() + self.bytes, Activity::Running)?;
+            shard.rt().yield_if_needed().await;
+            match shard.evaluator.apply(stages, &(), |all, ()| all.rest().step()).await? {
+                Step::Document(result) if self.bytes <= STAGES_BYTES_MAX => {
+                    self.bytes += bytes_of(&result);
+                    self.documents.push(result);
                 }
                 Step::Yield => {}
                 Step::NeedsInput | Step::Done => return Ok(()),

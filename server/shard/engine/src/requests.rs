@@ -86,16 +86,16 @@ async fn execute(
         Operation::Transaction(id, command) => {
             Ok(or(Box::pin(commit::execute(&shard, id, command)), expire(timer)).await?)
         }
-        Operation::Scan(scan) => Ok(or(read::scan(&shard, scan), expire(timer)).await?),
+        Operation::Scan(mut scan) => Ok(Response::Scanned(match scan.stages.take() {
+            None => or(read::scan(&shard, scan, None), expire(timer)).await?,
+            Some(stages) => or(Box::pin(reduce::scan(&shard, scan, stages)), expire(timer)).await?,
+        })),
         Operation::Stats(concern) => Ok(or(read::stats(&shard, concern), expire(timer)).await?),
         Operation::Plan(query) => {
             Ok(or(Box::pin(read::plan(&shard, *query)), expire(timer)).await?)
         }
         Operation::Indexes(command) => {
             Ok(or(Box::pin(index_commands::execute(&shard, command)), expire(timer)).await?)
-        }
-        Operation::Reduce(scan, reduction) => {
-            Ok(or(Box::pin(reduce::reduce(&shard, scan, reduction)), expire(timer)).await?)
         }
         Operation::Changes(request) => {
             Ok(or(Box::pin(changes::read(&shard, request)), expire(timer)).await?)

@@ -100,7 +100,7 @@ fn requests_round_trip() {
         ranges: vec![KeyRange::all()],
         direction: Direction::Descending,
         resume_after: Some(Bytes::from_static(b"key")),
-        filter: Some(ScanFilter::default()),
+        stages: Some(Default::default()),
         documents_max: 1,
         bytes_max: 2,
         concern: ReadConcern::At(CommitTime(3)),

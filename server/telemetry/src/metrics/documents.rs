@@ -9,6 +9,10 @@ pub struct DocumentSnapshot {
     pub reads: u64,
     /// Documents that reads and writes have examined.
     pub examined: u64,
+    /// Documents that scans have copied out of the store's pages.
+    pub copied: u64,
+    /// Times that a shard has parsed the stages of a scan, because they were not in its cache.
+    pub stages_parsed: u64,
     /// Records applied to the stores, also by followers and rebuilds.
     pub records_applied: u64,
     /// Prepared transactions that a shard had to complete, because their router did not.

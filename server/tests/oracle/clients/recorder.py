@@ -18,8 +18,6 @@ IGNORED_IN_WRITE_ERROR = {"errmsg", "codeName"}
 # The fields of a change event of which only the type is compared.
 OPAQUE_IN_EVENT = {"_id", "clusterTime", "wallTime", "collectionUUID", "lsid", "txnNumber"}
 LAST_ID = "end of the events"
-# Millpond's `explain` does not count the work of the subqueries of these stages.
-STAGES_WITH_SUBQUERIES = ["$lookup", "$graphLookup", "$unionWith"]
 
 
 @dataclass
@@ -153,8 +151,6 @@ class Recorder:
 
     def work(self, name, command):
         """Compares the keys and documents that `explain` reports. Millpond may examine fewer."""
-        for stage in STAGES_WITH_SUBQUERIES:
-            assert not values_named(command, stage), f"{name}: explain omits the work of {stage}"
         explanation = self.db.command("explain", command, verbosity="executionStats")
         counters = ["totalKeysExamined", "totalDocsExamined"]
         counts = [values_named(explanation, it) for it in counters]

@@ -13,7 +13,10 @@ use super::{
     subquery::{Nested, Results},
     table::Table,
 };
-use crate::{Context, Path, Result, expression::writer::COPY_BYTES_PER_STEP, request::Subquery};
+use crate::{
+    Context, Path, Result, dependencies::Uses, expression::writer::COPY_BYTES_PER_STEP,
+    request::Subquery,
+};
 
 /// A table may take one part in this many of the memory that is available to its stage.
 const TABLE_SHARE: usize = 3;
@@ -56,13 +59,14 @@ enum Cache {
 impl Foreign {
     /// Prepares for searches that differ. Their first condition is usually on `key`.
     pub(super) fn correlated(nested: Nested, key: Option<Path>, context: &Context) -> Self {
-        let may_cache = key.is_some() && nested.reads_collection && !nested.mentions("$text");
+        let may_cache =
+            key.is_some() && nested.reads_collection && !nested.uses.has_any(Uses::TEXT);
         Self::new(nested, key, if may_cache { Cache::Unneeded } else { Cache::Never }, context)
     }
 
     /// Prepares for searches that are all the same.
     pub(super) fn uncorrelated(nested: Nested, context: &Context) -> Self {
-        let is_random = nested.mentions("$rand") || nested.mentions("$sample");
+        let is_random = nested.uses.has_any(Uses::RANDOM);
         Self::new(nested, None, if is_random { Cache::Never } else { Cache::Wanted }, context)
     }
 

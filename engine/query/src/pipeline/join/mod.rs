@@ -25,7 +25,7 @@ use millpond_bson::{Array, ArrayBuilder, Document, ValueRef};
 
 use self::{graph::Graph, lookup::Lookup};
 pub(super) use self::{
-    subquery::{Check, Results, variables},
+    subquery::{Check, Checked, Results, variables},
     union::Union,
 };
 use super::unwind::{Unwind, with_path};
@@ -93,6 +93,15 @@ impl Join {
 
     pub(super) fn absorb(&mut self, unwind: Box<Unwind>) {
         self.unwind = Some(unwind);
+    }
+
+    pub(super) fn unwinds(&self) -> bool {
+        self.unwind.is_some()
+    }
+
+    /// Returns the paths that the stage sets.
+    pub(super) fn written_paths(&self) -> impl Iterator<Item = &Path> {
+        [&self.output].into_iter().chain(self.unwind.iter().flat_map(|unwind| unwind.paths()))
     }
 
     /// Starts the search for the matches of `document`. Its output is pulled.

@@ -6,17 +6,25 @@ use millpond_bson::{Array, ArrayRef, Document, DocumentBuilder, Str, Value, Valu
 
 use crate::{
     Code, Context, Result,
+    dependencies::Uses,
     error::fail,
     expression::writer::COPY_BYTES_PER_STEP,
-    pipeline::{options, rewrite::with_early_filters, source::Source},
+    pipeline::{options, source::Source},
     request::{Channel, Subquery},
 };
 
 /// First stages that search the collection, and that no filter may precede.
 const SEARCH_STAGES: [&str; 3] = ["$rankFusion", "$search", "$vectorSearch"];
 
-/// Parses stages for their errors, and returns their source.
-pub(in crate::pipeline) type Check = fn(ArrayRef<'_>, &Context) -> Result<Source>;
+/// Parses the stages of a nested pipeline, without running them.
+pub(in crate::pipeline) type Check = fn(ArrayRef<'_>, &Context) -> Result<Checked>;
+
+/// The result of a [`Check`].
+pub(in crate::pipeline) struct Checked {
+    pub(in crate::pipeline) source: Source,
+    /// The stages, with their conditions as early as possible.
+    pub(in crate::pipeline) stages: Array,
+}
 
 /// The collection and the stages of a nested pipeline.
 #[derive(Debug)]
@@ -26,6 +34,7 @@ pub(super) struct Nested {
     pub(super) stages: Array,
     /// Whether the stages begin with the documents of the collection.
     pub(super) reads_collection: bool,
+    pub(super) uses: Uses,
 }
 
 impl Nested {
@@ -57,7 +66,8 @@ impl Nested {
             fail!(code, "{name} is not allowed in the pipeline of {owner}");
         }
         let inner = context.for_checking(names)?;
-        let source = check(stages, &inner)?;
+        let Checked { source, stages: rewritten } = check(stages, &inner)?;
+        context.note(inner.uses() | Uses::ROUTER);
         context.charge(inner.work_done() as usize)?;
         context.reserve(inner.reserved_bytes())?;
         source.check_namespace("", collection.is_some())?;
@@ -65,7 +75,8 @@ impl Nested {
         let is_search = SEARCH_STAGES.iter().any(|name| first.contains_key(name));
         Ok(Self {
             collection: collection.map(Into::into),
-            stages: with_early_filters(stages).unwrap_or_else(|| stages.to_array()),
+            stages: rewritten,
+            uses: inner.uses(),
             reads_collection: source == Source::Collection && !is_search,
         })
     }
@@ -73,12 +84,6 @@ impl Nested {
     /// Returns the execution of these stages as they are.
     pub(super) fn subquery(&self, variables: Document) -> Subquery {
         Subquery { collection: self.collection.clone(), stages: self.stages.clone(), variables }
-    }
-
-    /// Returns whether `word` occurs anywhere in the stages.
-    pub(super) fn mentions(&self, word: &str) -> bool {
-        let stages = self.stages.as_document();
-        stages.as_bytes().windows(word.len()).any(|bytes| bytes == word.as_bytes())
     }
 }
 
