@@ -26,7 +26,9 @@ const SEND_TICKS_MAX: u32 = 60;
 /// A request or a response.
 #[derive(Debug, Default)]
 pub struct Message {
+    /// The number of the call on its link; 0 for a heartbeat.
     pub id: u64,
+    /// The encoded request or response.
     pub body: Bytes,
     /// Memory that is released with the message.
     pub permit: Option<MemoryPermit>,
@@ -43,6 +45,7 @@ pub struct Channel {
 }
 
 impl Channel {
+    /// Queues a message for sending.
     pub fn push(&self, message: Message) {
         self.queue.borrow_mut().push_back(message);
         self.queued.notify_one();
@@ -120,7 +123,9 @@ impl Stall {
 
 /// What precedes a body.
 pub struct Head {
+    /// The number of the call on its link; 0 for a heartbeat.
     pub id: u64,
+    /// The length of the body that follows.
     pub body_bytes: usize,
 }
 

@@ -42,11 +42,15 @@ pub const HANDSHAKE_BYTES: usize = 29;
 /// class. No request needs a call of its own class to complete, so waiting cannot deadlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CallClass {
+    /// A read at a shard.
     Read,
+    /// A write at a shard, which must not wait behind large ones.
     SmallWrite,
+    /// Any other write.
     LargeWrite,
     /// The next batch of a cursor, which may take calls of the class `Read`.
     Cursor,
+    /// A request whose response holds no documents.
     Control,
     /// A step of a commit, which reads and writes may be waiting for.
     Commit,
@@ -56,13 +60,16 @@ pub enum CallClass {
     RegionWrite,
     /// From another region: a heartbeat or a vote.
     RegionControl,
-    /// The three classes before, on their way to the node that leads the partition.
+    /// A read from another region, on its way to the node that leads the partition.
     RelayedPull,
+    /// The same for a write.
     RelayedWrite,
+    /// The same for a heartbeat or a vote.
     RelayedControl,
 }
 
 impl CallClass {
+    /// All classes, in the order of their numbers in a handshake.
     pub const ALL: [Self; 12] = [
         Self::Read,
         Self::SmallWrite,
@@ -78,7 +85,7 @@ impl CallClass {
         Self::RelayedControl,
     ];
 
-    /// Whether the calls are those of [`crate::regions`].
+    /// Whether the calls are those of the replication between regions.
     pub fn is_for_regions(self) -> bool {
         self >= Self::RegionPull
     }
@@ -133,6 +140,7 @@ pub struct ServingPools {
 }
 
 impl ServingPools {
+    /// Divides `bytes` among the classes of a cluster, and `region_bytes` among those for regions.
     pub fn new(bytes: usize, region_bytes: usize) -> Self {
         let share = |class: CallClass| {
             class.share() * if class.is_for_regions() { region_bytes } else { bytes } / 16

@@ -27,7 +27,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The core of a node that owns a log directory. Core N owns directory N.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Destination {
+    /// The called node.
     pub node: NodeId,
+    /// The number of the log directory.
     pub log_dir: u16,
 }
 
@@ -35,7 +37,9 @@ pub struct Destination {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no response from node {node}: {why}")]
 pub struct CallError {
+    /// The called node.
     pub node: NodeId,
+    /// The cause, for messages.
     pub why: String,
     /// Whether the node may have executed the request.
     pub was_sent: bool,

@@ -17,13 +17,12 @@ use bytes::Bytes;
 use millpond_calls::Channel;
 use millpond_kafka::Request;
 use millpond_node::{
-    config::FETCH_BYTES_MAX,
     documents::Presence,
     produce::{Attempts, Outcome},
 };
 use millpond_partition::{NodeError, Produced};
-use millpond_resources::MemoryPermit;
-use millpond_runtime::{Nanos, Rt, TransportSecurity};
+use millpond_resources::{MemoryPermit, plan::FETCH_BYTES_MAX};
+use millpond_runtime::{Nanos, TransportSecurity};
 use millpond_telemetry::metrics::RequestKind;
 use millpond_wire::messages::Kind;
 use std::{

@@ -10,7 +10,6 @@ use crate::{
     receive_buffer::ReceiveBuffer,
 };
 use bytes::BytesMut;
-use millpond_calls;
 use millpond_metadata::catalog::{DiskGeneration, LogDirId};
 use millpond_node::shared::ForeignContact;
 use millpond_raft::{LinkError, wire::Handshake};
@@ -58,7 +57,7 @@ pub(crate) async fn run(
     conn.receiving.set(0);
     match end {
         End::Eof => conn.eof.set(true),
-        End::Peer(buf) if buf.starts_with(&calls::MAGIC) => {
+        End::Peer(buf) if buf.starts_with(&millpond_calls::MAGIC) => {
             Box::pin(serve_call_link(frontend, conn, &mut socket, buf)).await;
         }
         End::Peer(buf) => serve_raft_link(frontend, conn, &mut socket, buf).await,
@@ -256,7 +255,7 @@ async fn dispatch_frame(
 
 /// Whether a connection's first bytes are those of a link between nodes.
 fn is_link(buf: &[u8]) -> bool {
-    buf.starts_with(&millpond_raft::wire::MAGIC) || buf.starts_with(&calls::MAGIC)
+    buf.starts_with(&millpond_raft::wire::MAGIC) || buf.starts_with(&millpond_calls::MAGIC)
 }
 
 /// Executes the calls of a peer until the link closes.

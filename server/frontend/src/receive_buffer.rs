@@ -15,7 +15,7 @@
 use crate::{Frontend, conn::Protocol, overflow::OverflowPermit};
 use bytes::BytesMut;
 use millpond_resources::MemoryPermit;
-use millpond_runtime::{Nanos, Rt};
+use millpond_runtime::Nanos;
 use millpond_wire::frame::HEAD_BYTES;
 
 /// Buffer size of an idle connection, in bytes.

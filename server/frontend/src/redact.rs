@@ -7,7 +7,6 @@ use crate::{Frontend, conn::Conn};
 use millpond_coordinator::classic::Described;
 use millpond_kafka::consumer;
 use millpond_metadata::security::acl::{Operation, ResourceType};
-use millpond_runtime::Rt;
 use millpond_wire::messages::{DescribeGroupReply, FetchOffsetsReply, GroupHeartbeatReply};
 
 /// A response that can name topics which the request did not.

@@ -8,7 +8,7 @@ use millpond_metadata::{
 };
 use millpond_raft::RaftConfig;
 use millpond_resources::MemoryPlan;
-use millpond_runtime::{limits::FRAME_BYTES_MAX, sys, tls::SESSION_BYTES};
+use millpond_runtime::{sys, tls::SESSION_BYTES};
 use millpond_store::StoreConfig;
 use std::{
     net::{IpAddr, SocketAddr},
@@ -20,8 +20,6 @@ use std::{
 pub const MEMORY_PER_CORE_MIN: usize = 64 << 20;
 /// Default size limit of a fetch, in bytes.
 pub const FETCH_BYTES_DEFAULT: usize = 1 << 20;
-/// Maximum size of a fetch, in bytes; a single batch may exceed it.
-pub const FETCH_BYTES_MAX: usize = 8 << 20;
 /// Divisor of the process's open file limit that gives the budget for open segments of all log
 /// directories.
 const OPEN_SEGMENTS_PART: u64 = 4;

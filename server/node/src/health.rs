@@ -10,7 +10,7 @@ use crate::{
 use millpond_metadata::catalog::{META, META_GROUP, Partition};
 use millpond_partition::LAG_ENTRIES_MAX;
 use millpond_raft::{Driver, RaftId};
-use millpond_runtime::{GroupId, NodeId, Rt, rt::timeout};
+use millpond_runtime::{GroupId, NodeId, rt::timeout};
 use millpond_wire::messages::{
     Damage, DescribeClusterReply, Failure, Kind, Leads, NodeHealth, NodeInfo, NodeReport,
     NodeReportReply, Quorum, TopicPartitions, Voter,

@@ -1,6 +1,6 @@
 //! What a core serves: its partitions, its coordinators and its copy of the cluster metadata.
 //!
-//! The code is generic over [`millpond_runtime::Rt`], so it runs both in production and in the
+//! The code does I/O only through its [`millpond_runtime::Runtime`], so it also runs in the
 //! simulator. A core owns the log directories `core-NN` for which `NN % cores` is its number, and
 //! their partitions. Other cores are reached over the mesh ([`Core::at`]). Only core 0 changes the
 //! catalog; the others apply what it has synced.
@@ -9,7 +9,7 @@
 //!
 //! **Operations** are what the frontend and the binary call. Each has a module:
 //! - records: [`produce`], [`read`], [`offset_lookup`], [`trim`], [`partition_info`], [`locate`]
-//! - a collection on its owning core: [`shard_requests`]
+//! - what a core provides to its shards: [`shard_requests`]
 //! - commands on collections, routed to their shards: [`documents`]
 //! - consumer groups and transactions: [`groups`], [`producer_ids`]
 //! - replication between clusters: [`regions`]
@@ -21,13 +21,9 @@
 //!
 //! **State** is in [`core`]: a [`Core`] is made of components that each own their part.
 //!
-//! **Building blocks** know nothing of `Core`: [`partition`] (one partition on its owning core),
-//! [`shard`] (the partitions that drive a store),
-//! [`internal_topic`], [`remote`] (a connection to another node), [`shared`] (state of all
-//! threads), [`budget`] (memory pools), [`config`], [`error`], [`failure`], [`calls`]
-//! (pipelined calls between nodes), [`cursors`] (the state of queries), [`transactions`] (those on
-//! documents, at their router) and [`evaluator`] (long
-//! evaluations, off the core).
+//! **Building blocks** know nothing of `Core`: [`internal_topic`], [`remote`] (a connection to
+//! another node), [`shared`] (state of all threads), [`config`], [`cursors`] (the state of queries)
+//! and [`transactions`] (those on documents, at their router).
 
 pub mod addresses;
 mod apply_metadata;

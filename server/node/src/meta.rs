@@ -20,7 +20,7 @@ use millpond_partition::{
     CAPACITY_WAIT, Partition,
     failure::{internal, not_owner},
 };
-use millpond_runtime::{CoreId, GroupId, Rt, Term, rt::timeout};
+use millpond_runtime::{CoreId, GroupId, Term, rt::timeout};
 use millpond_wire::messages::{
     AlterAcls, AlterQuota, AlterTopic, AlterUser, Code, CreateTopic, DeleteTopic, Failure,
     RebalanceReply,

@@ -5,7 +5,6 @@ use crate::{
     transactions::{LIFETIME_MS, Phase, Transaction},
 };
 use millpond_coordinator::transactions::{DescribedTransaction, State};
-use millpond_runtime::Rt;
 use millpond_wire::messages::{Failure, OpenTransaction};
 use std::{cmp::Reverse, collections::BTreeSet, rc::Rc};
 

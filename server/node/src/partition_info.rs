@@ -4,7 +4,7 @@ use crate::core::Core;
 use millpond_log::ProducerView;
 use millpond_metadata::catalog::Replica;
 use millpond_partition::{NodeError, Partition};
-use millpond_runtime::{GroupId, NodeId, Offset, Rt};
+use millpond_runtime::{GroupId, NodeId, Offset};
 use millpond_wire::messages::TopicInfo;
 use std::{collections::BTreeMap, rc::Rc};
 

@@ -1,7 +1,7 @@
 //! Allocates producer ids on core 0, from ranges that are reserved in the catalog.
 
 use crate::core::Core;
-use millpond_runtime::{CoreId, Rt};
+use millpond_runtime::CoreId;
 use millpond_wire::messages::{Failure, InitProducerReply};
 use std::rc::Rc;
 

@@ -39,7 +39,7 @@ impl Core {
 
 impl Host for Core {
     fn partition(&self, group: GroupId) -> Option<Rc<Partition>> {
-        self.partitions.get(group)
+        Self::partition(self, group)
     }
 
     fn group_of(&self, id: ShardId) -> Option<GroupId> {

@@ -164,6 +164,7 @@ impl NodeError {
         leader.map_or(Self::NoLeader, |leader| Self::NotLeader { leader, address: None })
     }
 
+    /// Returns the error for a topic or a partition that does not exist.
     pub fn unknown_partition(topic: &str, partition: u32) -> Self {
         Self::UnknownPartition { topic: topic.chars().take(80).collect(), partition }
     }

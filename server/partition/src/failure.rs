@@ -105,6 +105,7 @@ pub fn is_final(failure: &Failure) -> bool {
     failure.retry_after_ms == 0 && failure.code() != Code::NotOwner
 }
 
+/// Builds the failure for an error that a client cannot correct.
 pub fn internal(what: impl std::fmt::Display) -> Failure {
     Failure::new(Code::Internal, what.to_string(), "see the server's log")
 }

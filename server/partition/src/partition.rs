@@ -84,6 +84,7 @@ impl Partition {
         partition
     }
 
+    /// Returns the runtime of the owning core.
     pub fn rt(&self) -> &Runtime {
         self.driver.rt()
     }

@@ -45,7 +45,9 @@ pub fn bytes_of(document: &Document) -> usize {
 /// Whether a query is executing a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Activity {
+    /// The query computes a batch.
     Running,
+    /// Its cursor waits for the client.
     Idle,
 }
 
@@ -65,6 +67,7 @@ pub struct Budget {
 }
 
 impl Budget {
+    /// Creates a budget of `capacity` bytes.
     pub fn new(capacity: usize) -> Rc<Self> {
         let (used, users, admitted, enlarged, released) = Default::default();
         Rc::new(Self { capacity, used, users, admitted, enlarged, released })
@@ -82,6 +85,7 @@ impl Budget {
         }
     }
 
+    /// Returns the bytes that all users hold.
     pub fn used(&self) -> usize {
         self.used.get()
     }
@@ -149,6 +153,7 @@ impl Charge {
         self.budget.used() > self.budget.capacity / 2
     }
 
+    /// Whether the query has the memory with which it can spill.
     pub fn is_admitted(&self) -> bool {
         self.floor.is_some()
     }

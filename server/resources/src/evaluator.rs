@@ -75,6 +75,7 @@ impl<P> Movable<P> {
         Self(Some(parsed))
     }
 
+    /// Returns the parsed specification.
     pub fn into_inner(self) -> P {
         self.0.expect(LOST)
     }
@@ -96,7 +97,9 @@ impl<P> DerefMut for Movable<P> {
 
 /// Runs evaluations on the core or on the pool. A brief one neither waits nor allocates here.
 pub struct Evaluator<'a> {
+    /// The runtime of the core.
     pub rt: &'a Runtime,
+    /// Shared by all cores of the node.
     pub turn: &'a Turn,
 }
 

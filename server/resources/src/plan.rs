@@ -1,5 +1,10 @@
 //! The division of a core's memory.
 
+use millpond_runtime::limits::FRAME_BYTES_MAX;
+
+/// Maximum size of a fetch, in bytes; a single batch may exceed it.
+pub const FETCH_BYTES_MAX: usize = 8 << 20;
+
 /// Division of a core's memory, in bytes. All budgets are per core except the tail and the store,
 /// which are per log directory.
 ///

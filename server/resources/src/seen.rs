@@ -20,10 +20,12 @@ impl SeenIds {
         is_new
     }
 
+    /// Whether the set has this key.
     pub fn contains(&self, id: &[u8]) -> bool {
         self.ids.contains(id)
     }
 
+    /// Returns an estimate of the memory that the set takes.
     pub fn memory_bytes(&self) -> usize {
         self.bytes
     }

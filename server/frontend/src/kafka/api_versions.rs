@@ -6,7 +6,7 @@ use millpond_kafka::{
     Api, Request, ResponseBody as _,
     api_versions::{ApiVersionsRequest, ApiVersionsResponse},
 };
-use millpond_runtime::{Nanos, Rt};
+use millpond_runtime::Nanos;
 
 /// Queues the response, which for an unsupported version lists the supported ones (KIP-511).
 pub(super) fn handle(

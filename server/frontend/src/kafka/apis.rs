@@ -25,7 +25,7 @@ use super::{
 use crate::{Frontend, conn::Conn};
 use millpond_kafka::{Api, Request, WireError};
 use millpond_resources::RequestPermit;
-use millpond_runtime::{Nanos, Rt};
+use millpond_runtime::Nanos;
 use std::rc::Rc;
 
 apis! {

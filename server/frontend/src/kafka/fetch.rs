@@ -23,7 +23,7 @@ use millpond_kafka::{
 use millpond_log::Aborted;
 use millpond_metadata::security::acl::Operation;
 use millpond_node::read::{PARTITION_BYTES, PartitionRead, ReadPosition, ReadRequest};
-use millpond_partition::{self, NodeError};
+use millpond_partition::NodeError;
 use millpond_resources::RequestPermit;
 use millpond_runtime::{NodeId, Offset, Rt};
 use std::{collections::BTreeSet, num::NonZeroU32, rc::Rc};
@@ -286,7 +286,7 @@ fn pass_empty_offsets(
     }
 }
 
-fn diverging(end: partition::EpochEnd) -> EpochEnd {
+fn diverging(end: millpond_partition::EpochEnd) -> EpochEnd {
     EpochEnd { epoch: end.epoch, end_offset: end.end_offset.0 as i64 }
 }
 

@@ -7,7 +7,7 @@ use super::described::{Described, Type, default_of, type_of};
 use crate::{Frontend, conn::Conn, sasl::SaslMechanism};
 use millpond_coordinator::{self, consumer, transactions};
 use millpond_metadata::catalog::{OFFSETS, PARTITIONS_DEFAULT, settings::SPECS};
-use millpond_node::config::FETCH_BYTES_MAX;
+use millpond_resources::plan::FETCH_BYTES_MAX;
 use millpond_runtime::Rt;
 
 /// Topic settings without a broker equivalent.

@@ -12,7 +12,6 @@ use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
 use millpond_kafka::{Request, StrBytes, WireError};
-use millpond_runtime::Rt;
 use std::rc::Rc;
 
 /// Handles SaslHandshake, which selects the mechanism.

@@ -15,7 +15,6 @@ use millpond_mongo::Trait::{
     self, Admin, Ends, Reads, Retryable, Snapshot, Stable, Transactional, Writes,
 };
 use millpond_query::Error;
-use millpond_runtime::Rt;
 use millpond_telemetry::{activity::Class, metrics::RequestKind};
 use std::pin::Pin;
 

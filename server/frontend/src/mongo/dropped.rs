@@ -15,7 +15,6 @@ use millpond_metadata::{
 use millpond_mongo::{command::collection, ensure};
 use millpond_node::documents::Dropped;
 use millpond_query::Code;
-use millpond_runtime::Rt;
 
 pub(super) async fn list(call: &Call<'_>) -> Result {
     collection::list_dropped(call.request)?;

@@ -15,7 +15,6 @@ use millpond_query::{
     Error,
     plan::{IndexFilter, shape_of},
 };
-use millpond_runtime::Rt;
 use millpond_shard::indexes::IndexCommand;
 
 pub(super) async fn clear(call: &Call<'_>) -> Result {

@@ -10,7 +10,6 @@ use millpond_metadata::security::acl::{
 use millpond_mongo::command::projection;
 use millpond_node::documents::{Definition, ProjectionChange};
 use millpond_query::Error;
-use millpond_runtime::Rt;
 
 pub(super) async fn create(call: &Call<'_>) -> Result {
     let name = call.namespace()?;

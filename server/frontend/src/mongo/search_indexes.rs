@@ -5,7 +5,6 @@ use millpond_bson::{Document, doc};
 use millpond_metadata::catalog::Namespace;
 use millpond_mongo::command::search_index;
 use millpond_query::{Code, Error, index::Index};
-use millpond_runtime::Rt;
 
 pub(super) async fn create(call: &Call<'_>) -> Result {
     let (namespace, indexes) = (call.namespace()?, call.parse(search_index::create).await?);

@@ -6,7 +6,7 @@ use millpond_bson::{Value, doc};
 use millpond_metadata::security;
 use millpond_mongo::{command::session, reply::describe::SESSION_MINUTES};
 use millpond_node::documents::Sessions;
-use millpond_runtime::{Rt, rt::timeout};
+use millpond_runtime::rt::timeout;
 use std::time::Duration;
 
 /// Maximum time that a closing client waits for other nodes.

@@ -7,7 +7,7 @@ use millpond_node::{
     read::{PartitionRead, ReadPosition, ReadRequest},
 };
 use millpond_partition::{FoundOffset, NodeError, OffsetTarget, Produced};
-use millpond_runtime::{Offset, Rt};
+use millpond_runtime::Offset;
 use millpond_wire::messages::{
     AbortedTransaction, DeleteRecords, DeleteRecordsReply, EpochEnd, Failure, Fetch,
     FetchPartition, FetchReply, FetchedPartition, ListOffsets, ListOffsetsReply, ListedOffset,

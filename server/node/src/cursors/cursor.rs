@@ -10,7 +10,7 @@ use millpond_query::{
     request::{Request, Requester, Response},
 };
 use millpond_resources::{Activity, Charge, bytes_of, evaluator::Evaluator};
-use millpond_runtime::{Nanos, Rt};
+use millpond_runtime::Nanos;
 use millpond_shard::{CommitTime, ReadConcern, Scanned};
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -3,6 +3,7 @@ use bytes::Bytes;
 use millpond_bson::key::{self, Direction};
 use millpond_metadata::catalog::{Collection, Namespace};
 use millpond_query::KeyRange;
+use millpond_resources::{Activity, Budget, Charge};
 use millpond_runtime::{CoreId, NodeId};
 use millpond_shard::{CommitTime, ReadConcern, Scanned};
 use std::{rc::Rc, sync::Arc};

@@ -8,7 +8,6 @@ use super::{
 use millpond_bson::{Document, DocumentBuilder, ValueRef, doc};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::Code;
-use millpond_runtime::Rt;
 use millpond_shard::{Action, Modify};
 
 const ON_NULL: Code = Code(51132);

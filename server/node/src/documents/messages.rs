@@ -20,7 +20,6 @@ const SMALL_WRITE_BYTES: usize = 16 << 10;
 
 /// A request to another node, which does not forward it.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "the large variant is the common one")]
 pub(super) enum Call {
     /// Executes on a shard. Returns `Result<Response, millpond_shard::Error>`.
     Shard(ShardId, Request),

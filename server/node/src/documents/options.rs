@@ -13,7 +13,6 @@ use millpond_metadata::catalog::{
     Alter, Collection, CollectionChange, Namespace, OPTIONS_BYTES_MAX,
 };
 use millpond_query::{Code, Pipeline, pipeline::Source};
-use millpond_runtime::Rt;
 use millpond_shard::rules::{self, Validator};
 
 impl Documents<'_> {

@@ -13,7 +13,6 @@ use millpond_query::{
     pipeline::{Layout, LogicalPlan, ScanOrder},
     plan::Hint,
 };
-use millpond_runtime::Rt;
 use millpond_shard::{Operation, Order, PlanRequest, Response, ShardId, key::ShardKey};
 
 impl Documents<'_> {

@@ -5,7 +5,6 @@ use crate::cursors::List;
 use millpond_bson::{Document, ValueRef, doc};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{text::TextIndex, vector::VectorIndex};
-use millpond_runtime::Rt;
 use millpond_shard::indexes::{IndexCommand, IndexStatus};
 
 impl Documents<'_> {

@@ -12,7 +12,6 @@ use crate::cursors::{Cursor, OpenSubquery, Position};
 use millpond_bson::{Array, doc};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{Code, Error, request::Subquery};
-use millpond_runtime::Rt;
 use millpond_shard::ReadConcern;
 
 impl Documents<'_> {

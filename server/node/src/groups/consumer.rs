@@ -8,7 +8,6 @@ use millpond_coordinator::{
     consumer::{ConsumerHeartbeat, ConsumerHeartbeatResponse, Described},
 };
 use millpond_partition::CAPACITY_WAIT;
-use millpond_runtime::Rt;
 use millpond_wire::messages::{Failure, FetchOffsetsReply};
 use std::{collections::BTreeSet, rc::Rc};
 

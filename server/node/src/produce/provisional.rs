@@ -9,7 +9,7 @@ use crate::{
     meta::Change,
 };
 use millpond_partition::NodeError;
-use millpond_runtime::{Rt, rt::timeout};
+use millpond_runtime::rt::timeout;
 use millpond_wire::messages::{AlterTopic, Kind, TopicReply};
 use std::{rc::Rc, time::Duration};
 

@@ -4,13 +4,13 @@
 //! the rewritten records; those that no longer fit are left for the next fetch.
 
 use super::PartitionFetch;
-use crate::{config::FETCH_BYTES_MAX, core::partitions::CollectionRoute};
+use crate::core::partitions::CollectionRoute;
 use bytes::Bytes;
 use millpond_batch::Header;
 use millpond_log::LogError;
 use millpond_metadata::catalog::settings::DocumentFormat;
 use millpond_partition::{CoreStopped, NodeError};
-use millpond_resources::MemoryPlan;
+use millpond_resources::{MemoryPlan, plan::FETCH_BYTES_MAX};
 use millpond_runtime::{Rt, Runtime, SchedulingClass, limits::FRAME_BYTES_MAX};
 use millpond_shard::view::{Format, Limit, RECORD_BYTES_MAX, Rewriter, Rewritten};
 use std::mem;

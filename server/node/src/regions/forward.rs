@@ -6,7 +6,7 @@ use bytes::Bytes;
 use millpond_metadata::catalog::regions::{Mode, RegionId};
 use millpond_partition::{NodeError, Produced};
 use millpond_query::{Code, Error as QueryError};
-use millpond_runtime::{Offset, Rt};
+use millpond_runtime::Offset;
 use millpond_shard::{Error, ErrorKind, Request, Response, ShardId};
 use millpond_wire::messages::{Code as NativeCode, Failure};
 use std::rc::Rc;

@@ -67,7 +67,6 @@ pub(crate) struct Address {
 
 /// A request to the leader of a partition.
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "it is boxed as a whole")]
 pub(super) enum PartitionCall {
     /// Returns a [`Page`].
     Pull(Pull),
@@ -188,7 +187,6 @@ proto_structs! {
         1: revision, 2: lags, 3: current_peers, 4: takeover, 5: settled, 6: received,
         7: has_passed_gaps, 8: problem,
     }
-    Takeover { 1: end, 2: is_complete }
     GroupPage { 1: partitions, 2: next, 3: positions }
     GroupPosition { 1: group, 2: topic, 3: partition, 4: offset, 5: metadata, 6: committed_ms }
 }

@@ -77,7 +77,7 @@ pub(super) async fn read(
 /// earlier homes. Its role already refuses more of that.
 async fn settle(core: &Core, partition: &Partition, role: &Role) -> Result<Offset> {
     if role.is_collection {
-        let shard = core.shards.begin(&*core, partition.group).await.map_err(unavailable)?;
+        let shard = core.shards.begin(core, partition.group).await.map_err(unavailable)?;
         merge::drain(&shard).await.map_err(unavailable)?;
     }
     let (term, end) = (partition.serves()?, partition.state()?.end_offset);

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use millpond_batch::{Header, stamp_append_time};
 use millpond_log::{Appended, DiskUse, Log, LogError, Lsn};
 use millpond_raft::{ProposeError, Proposed};
-use millpond_runtime::{Offset, Rt, Term};
+use millpond_runtime::{Offset, Term};
 
 /// The condition that makes an append durable.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use millpond_metadata::catalog::{
     Catalog, Topic,
     regions::{GAP_OFFSETS_MIN, Mode, RegionId},
 };
-use millpond_runtime::{Nanos, Offset, Rt, Runtime, Term, rt::timeout};
+use millpond_runtime::{Nanos, Offset, Runtime, Term, rt::timeout};
 use millpond_shard::version::Policy;
 use millpond_wire::messages::{Code, Failure};
 use std::{
@@ -31,12 +31,17 @@ const FOREIGN_PROBLEM_NS: Nanos = 5_000_000_000;
 /// What the region map says about one partition in this region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Role {
+    /// The name of the topic, which is the same in all regions.
     pub topic: String,
+    /// The index of the partition in the topic.
     pub number: u32,
     /// The id of the stream.
     pub stream: u64,
+    /// Which regions accept writes, and when those are acknowledged.
     pub mode: Mode,
+    /// Whether the partition is a shard.
     pub is_collection: bool,
+    /// This region.
     pub me: RegionId,
     /// The other regions.
     pub peers: Vec<RegionId>,
@@ -44,6 +49,7 @@ pub struct Role {
     pub writer: Option<RegionId>,
     /// The region whose indexes the others follow.
     pub home: RegionId,
+    /// Increases with each change of the home.
     pub epoch: u32,
     /// For a collection: the epoch that its last failover has begun, or 0.
     pub failover_epoch: u32,
@@ -58,6 +64,7 @@ pub struct Role {
 /// The last region that accepted writes before a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FormerHome {
+    /// The id of that region.
     pub region: RegionId,
     /// Whether the new home waits for all of its writes.
     pub is_awaited: bool,
@@ -142,7 +149,7 @@ pub fn salted(header: Header, salt: u64) -> Header {
 
 /// How much of the log another region has.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Receipt {
+pub struct Receipt {
     /// It has made all before this offset durable.
     pub end: Offset,
     /// It has all that was committed at this time.
@@ -160,6 +167,10 @@ pub struct Takeover {
     pub end: Offset,
     /// Whether it has every write of the former home.
     pub is_complete: bool,
+}
+
+millpond_shard::proto_structs! {
+    Takeover { 1: end, 2: is_complete }
 }
 
 /// A partition's role, and its progress in it.
@@ -209,10 +220,12 @@ impl Regional {
         self.changed.notify_waiters();
     }
 
+    /// Returns the role; `None` if the partition is not replicated between regions.
     pub fn role(&self) -> Option<Rc<Role>> {
         self.role.borrow().clone()
     }
 
+    /// Whether `role` is still the current one.
     pub fn has_role(&self, role: &Rc<Role>) -> bool {
         self.role.borrow().as_ref().is_some_and(|current| Rc::ptr_eq(current, role))
     }
@@ -232,6 +245,7 @@ impl Regional {
         self.gaps.borrow().iter().any(|gap| gap.contains(&offset.0))
     }
 
+    /// Returns how concurrent changes of a document are merged.
     pub fn policy(&self) -> Arc<Policy> {
         Arc::clone(&self.policy.borrow())
     }
@@ -245,10 +259,12 @@ impl Regional {
         })
     }
 
+    /// Notes that the leader of `term` has confirmed its role, and prepared its log.
     pub fn set_ready(&self, term: Term) {
         self.ready_in.set(Some(term));
     }
 
+    /// Whether [`Self::set_ready`] was called for `term` in the current role.
     pub fn is_ready(&self, term: Term) -> bool {
         self.ready_in.get() == Some(term)
     }
@@ -296,10 +312,12 @@ impl Regional {
         problem
     }
 
+    /// Returns the oldest problem that is still reported.
     pub fn problem(&self) -> Option<String> {
         self.problems.borrow().iter().find_map(Weak::upgrade).map(|it| it.to_string())
     }
 
+    /// Notes why the copy of another region does not follow.
     pub fn note_foreign_problem(&self, problem: String, now: Nanos) {
         self.foreign_problem.replace(Some((problem, now)));
     }
@@ -310,6 +328,7 @@ impl Regional {
         (now < at + FOREIGN_PROBLEM_NS).then_some(problem)
     }
 
+    /// Notes the end of the log after the home has rejected what `source` has of earlier homes.
     pub fn note_judged(&self, source: RegionId, end: Offset) {
         self.judged.borrow_mut().insert(source, end);
     }
@@ -320,6 +339,7 @@ impl Regional {
         ends.is_some_and(|(judged, receipt)| receipt.end >= judged)
     }
 
+    /// Notes that all other regions have the log before `end`.
     pub fn set_received(&self, end: Offset) {
         self.received.set(end);
     }
@@ -329,19 +349,23 @@ impl Regional {
         self.role.borrow().as_ref().filter(|role| role.is_collection).map(|_| self.received.get())
     }
 
+    /// Returns how much of the log a region has, if it has pulled in the current role.
     pub fn receipt(&self, of: RegionId) -> Option<Receipt> {
         self.receipts.borrow().get(&of).copied()
     }
 
+    /// Notes that the shard has merged the log of `source` up to `end`.
     pub fn note_merged(&self, source: RegionId, end: Offset) {
         self.merged.borrow_mut().insert(source, end);
         self.changed.notify_waiters();
     }
 
+    /// Returns the result of a new home's catch-up, once that has ended.
     pub fn takeover(&self) -> Option<Takeover> {
         self.takeover.get()
     }
 
+    /// Records the result of a new home's catch-up.
     pub fn set_takeover(&self, takeover: Takeover) {
         self.takeover.set(Some(takeover));
     }

@@ -1,5 +1,5 @@
 //! The part of a shard when its collection is dropped, renamed or replaced.
-//! [`crate::documents`] has the steps in its module `close`.
+//! The router has the steps in its module `close`.
 
 use crate::{
     append,
@@ -9,7 +9,7 @@ use crate::{
     workspace::Workspace,
 };
 use millpond_query::{Code, Error};
-use millpond_runtime::{Rt, rt::timeout};
+use millpond_runtime::rt::timeout;
 use millpond_shard::{Response, TransactionId, transaction::Status};
 use std::{ops::Range, time::Duration};
 

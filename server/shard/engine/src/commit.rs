@@ -15,7 +15,7 @@ use crate::{
     workspace::{Buffered, Phase, Preparation, Workspace, too_large},
 };
 use millpond_query::{Code, Error};
-use millpond_runtime::{GroupId, Nanos, NodeId, Offset, Rt};
+use millpond_runtime::{Nanos, Offset, Rt};
 use millpond_shard::{
     CommitTime, ErrorKind, Response, TransactionId,
     entry::Entry,

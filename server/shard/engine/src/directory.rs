@@ -204,6 +204,7 @@ impl Directory {
         self.driver.rt()
     }
 
+    /// Returns the store of the log directory.
     pub fn store(&self) -> &Store {
         &self.store
     }

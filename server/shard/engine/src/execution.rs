@@ -82,6 +82,7 @@ pub trait Host {
 
 /// What the requests of all shards of a core share.
 pub struct Resources {
+    /// Assigns the commit times of the core.
     pub clock: HybridClock,
     /// Memory for changes, from before their document is read until they are applied.
     pub(crate) pending: Pool,
@@ -109,6 +110,7 @@ impl Resources {
         }
     }
 
+    /// Updates the metrics of the core.
     pub fn count(&self, count: impl FnOnce(&mut DocumentSnapshot)) {
         count(&mut self.counters.borrow_mut());
     }

@@ -17,7 +17,6 @@ use millpond_query::{
     Code, Error, KeyRange,
     index::{ID_INDEX, Index, IndexId},
 };
-use millpond_runtime::Rt;
 use millpond_shard::{
     ErrorKind, Response,
     indexes::{Definitions, IndexCommand, IndexList, IndexStatus, Phase},

@@ -8,7 +8,7 @@ use crate::{
 use millpond_bson::Document;
 use millpond_query::index::{Entries, Index, IndexId};
 use millpond_resources::evaluator::Evaluator;
-use millpond_runtime::{Offset, Rt};
+use millpond_runtime::Offset;
 use millpond_shard::indexes::{Definition, Definitions};
 use std::{
     cell::{Cell, RefCell},

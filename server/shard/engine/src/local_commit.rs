@@ -14,7 +14,7 @@ use crate::{
 use bytes::BytesMut;
 use millpond_log::{DiskUse, Lsn};
 use millpond_partition::Partition;
-use millpond_runtime::{GroupId, Rt};
+use millpond_runtime::GroupId;
 use millpond_shard::{
     CommitTime, TransactionId,
     pending::Pending,

@@ -17,10 +17,12 @@ pub struct Shards {
 }
 
 impl Shards {
+    /// Joins the log directories of a core, whose requests share the memory in `plan`.
     pub fn new(rt: Runtime, directories: Vec<Rc<Directory>>, plan: &MemoryPlan) -> Self {
         Self { rt, directories, resources: Resources::new(plan) }
     }
 
+    /// Returns what the requests of all shards share.
     pub fn resources(&self) -> &Resources {
         &self.resources
     }

@@ -8,7 +8,7 @@ use millpond_bson::Document;
 use millpond_metadata::catalog::regions::Mode;
 use millpond_partition::regional::Role;
 use millpond_query::{Code, Error};
-use millpond_runtime::{Offset, Rt};
+use millpond_runtime::Offset;
 use millpond_shard::{
     record::{Change, Provenance},
     version::{Stamp, Version, Versioned},

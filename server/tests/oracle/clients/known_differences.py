@@ -71,7 +71,7 @@ KNOWN = {
         "bug (issue 49): a range in $expr uses no index",
     ),
     "work/queries/$in, sort and limit": (
-        "7c39a0c0",
+        "b1d7a22d",
         "bug (issue 49): $in with a sort examines many more documents than the limit",
     ),
     "work/queries/distinct": (

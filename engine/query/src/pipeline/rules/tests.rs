@@ -172,6 +172,7 @@ fn golden_plans_are_current_and_cover_each_rule() {
     assert_eq!(covered, RULES.map(|Rule(name, _)| name));
     if std::env::var_os("UPDATE").is_some() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/pipeline/rules/plans.txt");
+        #[expect(clippy::disallowed_methods, reason = "a developer updates the golden file")]
         return std::fs::write(path, actual).expect("the file is writable");
     }
     assert!(actual == golden, "plans.txt differs; run with UPDATE=1 and review:\n{actual}");

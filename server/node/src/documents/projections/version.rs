@@ -9,7 +9,7 @@ use crate::documents::{
 use millpond_bson::{Document, Value, ValueRef, doc};
 use millpond_metadata::catalog::{Catalog, Namespace, Topic};
 use millpond_query::pipeline::Find;
-use millpond_runtime::{Offset, Rt};
+use millpond_runtime::Offset;
 use millpond_shard::ReadConcern;
 
 /// The option of a collection that makes it a version of a projection.

@@ -24,3 +24,6 @@ def queries(t):
     t.work("$all, common value first", _find({"tags": {"$all": [99, 7]}}))
     t.work("$expr with a range", _find({"$expr": {"$lt": ["$at", 10]}}))
     t.work("distinct", {"distinct": "c", "key": "customer"})
+    join = {"from": "c", "localField": "state", "foreignField": "customer", "as": "others"}
+    stages = [{"$match": {"customer": 7}}, {"$lookup": join}]
+    t.work("$lookup", {"aggregate": "c", "pipeline": stages, "cursor": {}})
