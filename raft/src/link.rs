@@ -8,7 +8,7 @@ use crate::{
     driver::Driver,
     queue::Queue,
     wire::{
-        HANDSHAKE_BYTES, HANDSHAKE_REPLY_BYTES, Handshake, HandshakeReply, Versions, WireError,
+        HANDSHAKE_BYTES, HANDSHAKE_REPLY_BYTES, Handshake, HandshakeReply, VERSIONS, WireError,
         encode, frame_len,
         pieces::{self, Assembler},
         version_mismatch,
@@ -117,7 +117,7 @@ impl Link {
             .await
             .map_err(|_| timed_out("connect to a peer"))??;
         let (mut read, mut write) = conn.split();
-        write.send(&[handshake.encode(Versions::OURS)]).await?;
+        write.send(&[handshake.encode(VERSIONS)]).await?;
         let mut buf = BytesMut::with_capacity(HANDSHAKE_REPLY_BYTES);
         if !timeout(rt, DIAL_MAX, fill(&mut read, &mut buf, HANDSHAKE_REPLY_BYTES))
             .await
@@ -126,7 +126,7 @@ impl Link {
             return Err(ended("peer closed the connection during the handshake").into());
         }
         let version =
-            HandshakeReply::decode(&buf.split_to(HANDSHAKE_REPLY_BYTES))?.agreed(Versions::OURS)?;
+            HandshakeReply::decode(&buf.split_to(HANDSHAKE_REPLY_BYTES))?.agreed(VERSIONS)?;
         tracing::debug!(
             node = self.to.0,
             log_dir = handshake.log_dir,
@@ -213,10 +213,10 @@ pub async fn accept(
         ))
         .into());
     };
-    let response = HandshakeReply::new(versions, Versions::OURS);
+    let response = HandshakeReply::new(versions, VERSIONS);
     respond(response.encode()).await?;
     if response.version.is_none() {
-        return Err(version_mismatch(versions, Versions::OURS).into());
+        return Err(version_mismatch(versions, VERSIONS).into());
     }
     let mut assembler = Assembler::default();
     while !driver.is_stopping() {

@@ -14,7 +14,7 @@
 //!   entry:   | index u64 | term u64 | type u8 | len u32 | payload |
 //! ```
 //!
-//! Little-endian. The dialling node sends its supported [`Versions`], and the response selects the
+//! Little-endian. The dialling node sends its supported [`VERSIONS`], and the response selects the
 //! newest common one. `len` counts the bytes after it, and `crc` (CRC-32) covers the bytes after
 //! it. Payloads are not copied: they are sent as separate buffers, and decoded as slices of the
 //! frame if they make up most of it. `incarnation` changes when the sender restarts or loses a
@@ -32,7 +32,7 @@ pub(crate) mod pieces;
 mod snapshot;
 pub(crate) use handshake::version_mismatch;
 pub use handshake::{
-    HANDSHAKE_BYTES, HANDSHAKE_REPLY_BYTES, Handshake, HandshakeReply, MAGIC, Versions,
+    HANDSHAKE_BYTES, HANDSHAKE_REPLY_BYTES, Handshake, HandshakeReply, MAGIC, VERSIONS,
 };
 pub use snapshot::{CHUNK_BYTES_MAX, SnapshotChunk, SnapshotEnd, SnapshotRequest};
 

@@ -178,6 +178,7 @@ pub async fn begin(rt: Runtime, start: Start) -> Result<Option<Started>, StartFa
     }
     millpond_node::verification::start(&core);
     report::start(&core, busy);
+    millpond_projections::start(&core);
     Ok(Some(Started { core, frontend, ports, needs_bootstrap_check }))
 }
 

@@ -285,6 +285,12 @@ pub struct BadRecord {
 }
 
 impl Failure {
+    /// Whether clients treat the failure as final: it has no retry delay and is not a redirect.
+    #[must_use]
+    pub fn is_final(&self) -> bool {
+        self.retry_after_ms == 0 && self.code() != Code::NotOwner
+    }
+
     /// Creates a failure with a message and recovery advice.
     pub fn new(code: Code, message: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {

@@ -56,6 +56,7 @@ mod socket;
 pub mod sys;
 pub mod tls;
 pub mod topology;
+mod versions;
 
 pub use cores::{Backend, Cores, CoresConfig, StartError};
 pub use error::{IoError, Result};
@@ -69,3 +70,4 @@ pub use rt::{
 pub use runtime::{
     AnyBuf, AnyBytes, AnyFile, AnyListener, Runtime, RuntimeKind, Socket, SocketRead, SocketWrite,
 };
+pub use versions::Versions;

@@ -3,7 +3,7 @@
 
 use super::WireError;
 use bytes::{BufMut, Bytes, BytesMut};
-use millpond_runtime::{NodeId, codec::Reader};
+use millpond_runtime::{NodeId, Versions, codec::Reader};
 
 /// Magic bytes of a handshake. Read as a frame length in any other protocol, they exceed the limit.
 pub const MAGIC: [u8; 4] = *b"MPRG";
@@ -14,44 +14,14 @@ pub const HANDSHAKE_BYTES: usize = 60;
 /// Size of a handshake response.
 pub const HANDSHAKE_REPLY_BYTES: usize = 20;
 
-/// Inclusive range of protocol versions that a node supports, so that two releases can share a
-/// cluster during an upgrade.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Versions {
-    /// The oldest supported version.
-    pub oldest: u32,
-    /// The newest supported version.
-    pub newest: u32,
-}
+/// The versions that this build supports.
+pub const VERSIONS: Versions = Versions { oldest: 3, newest: 4 };
 
-impl Versions {
-    /// The versions this build supports.
-    pub const OURS: Self = Self { oldest: 3, newest: 4 };
-
-    /// Returns the newest version that both sides support.
-    #[must_use]
-    pub fn common(self, other: Self) -> Option<u32> {
-        let newest = self.newest.min(other.newest);
-        (newest >= self.oldest.max(other.oldest)).then_some(newest)
+fn checked_versions(oldest: u32, newest: u32) -> Result<Versions, WireError> {
+    if oldest == 0 || oldest > newest {
+        return Err(WireError::Malformed(format!("versions from {oldest} to {newest}")));
     }
-
-    fn checked(oldest: u32, newest: u32) -> Result<Self, WireError> {
-        if oldest == 0 || oldest > newest {
-            return Err(WireError::Malformed(format!("versions from {oldest} to {newest}")));
-        }
-        Ok(Self { oldest, newest })
-    }
-}
-
-impl std::fmt::Display for Versions {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { oldest, newest } = self;
-        if oldest == newest {
-            write!(f, "version {oldest}")
-        } else {
-            write!(f, "versions {oldest} to {newest}")
-        }
-    }
+    Ok(Versions { oldest, newest })
 }
 
 /// First message on a connection, identifying both ends.
@@ -107,7 +77,7 @@ impl Handshake {
             start: r.u64()?,
         };
         check(bytes, r)?;
-        Ok((this, Versions::checked(oldest, newest)?))
+        Ok((this, checked_versions(oldest, newest)?))
     }
 }
 
@@ -150,7 +120,7 @@ impl HandshakeReply {
         check(bytes, r)?;
         Ok(Self {
             version: Some(version).filter(|version| *version > 0),
-            versions: Versions::checked(oldest, newest)?,
+            versions: checked_versions(oldest, newest)?,
         })
     }
 

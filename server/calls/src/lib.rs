@@ -21,9 +21,8 @@ pub use channel::{Head, Inbox, Message};
 pub use outgoing::{CallError, Destination, Links};
 
 use bytes::Buf;
-use millpond_raft::wire::Versions;
 use millpond_resources::Pool;
-use millpond_runtime::NodeId;
+use millpond_runtime::{NodeId, Versions};
 
 /// The first bytes of a call link.
 pub const MAGIC: [u8; 4] = *b"MPCL";

@@ -16,12 +16,10 @@ use crate::{
 use bytes::Bytes;
 use millpond_calls::Channel;
 use millpond_kafka::Request;
-use millpond_node::{
-    documents::Presence,
-    produce::{Attempts, Outcome},
-};
+use millpond_node::produce::{Attempts, Outcome};
 use millpond_partition::{NodeError, Produced};
 use millpond_resources::{MemoryPermit, plan::FETCH_BYTES_MAX};
+use millpond_router::Presence;
 use millpond_runtime::{Nanos, TransportSecurity};
 use millpond_telemetry::metrics::RequestKind;
 use millpond_wire::messages::Kind;

@@ -56,8 +56,12 @@ impl Core {
         let (result, now) = (change(), self.cluster_time());
         for (name, before) in names.iter().zip(before).filter(|(name, id)| id_of(name) != *id) {
             if let Some(topic_id) = before {
-                self.deleted_topics.add(name, topic_id, self.rt.mono());
-            } else if self.catalog.borrow().topic(name).is_some_and(|it| self.renames.add(it, now))
+                self.router.note_deletion(name, topic_id);
+            } else if self
+                .catalog
+                .borrow()
+                .topic(name)
+                .is_some_and(|it| self.router.note_naming(it, now))
             {
                 self.shards.resources().clock.observe(now.next(), self.cluster_ms());
             }

@@ -159,6 +159,20 @@ pub struct Security {
 pub const CONNECTION_BYTES: usize = 8 * 1024;
 
 impl NodeConfig {
+    /// Returns the settings of the routers of a node with so many cores.
+    pub(crate) fn router_config(&self, cluster_id: u64, cores: usize) -> millpond_router::Config {
+        millpond_router::Config {
+            cluster_id,
+            cores,
+            data: self.data.clone(),
+            disk_reserve_bytes: self.log.disk_reserve_bytes,
+            advertise: self.advertise.clone(),
+            port: self.listen.port(),
+            authorizes: self.security.authorize,
+            drop_grace: self.documents.drop_grace,
+        }
+    }
+
     /// Divides the memory over `cores` cores with `log_dirs` log directories in total.
     #[must_use]
     pub fn memory_plan(&self, cores: usize, log_dirs: usize) -> MemoryPlan {

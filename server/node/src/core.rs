@@ -8,7 +8,6 @@ pub mod catalog;
 pub mod clock;
 pub(crate) mod contacts;
 pub mod coordinators;
-pub(crate) mod deleted_topics;
 pub(crate) mod follower_starts;
 pub mod leaders;
 pub mod lifecycle;
@@ -19,8 +18,6 @@ pub(crate) mod meta_log;
 pub mod partitions;
 pub mod peers;
 pub(crate) mod reconcile_queue;
-mod renames;
-pub(crate) mod router;
 pub mod validator;
 
 use crate::{
@@ -42,7 +39,6 @@ use crate::{
         partitions::{PartitionTable, Route},
         peers::Peers,
         reconcile_queue::ReconcileQueue,
-        router::Router,
         validator::Validator,
     },
     shared::Identity,
@@ -55,6 +51,7 @@ use millpond_metadata::{
 use millpond_partition::Partition;
 use millpond_raft::Driver;
 use millpond_resources::evaluator::Evaluator;
+use millpond_router::{Caller, Documents, Parts, Router};
 use millpond_runtime::{CoreId, GroupId, NodeId, Rt, Runtime, mailbox::Sender};
 use millpond_shard_engine::{
     Shards,
@@ -62,7 +59,12 @@ use millpond_shard_engine::{
 };
 use millpond_store::Store;
 use millpond_telemetry::{activity::Activity, metrics::CoreSnapshot};
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    rc::{Rc, Weak},
+    sync::Arc,
+};
 
 /// State owned by one core. Cells are borrowed only briefly, never across an await.
 pub struct Core {
@@ -83,7 +85,7 @@ pub struct Core {
     /// Metrics of this core.
     pub counters: RefCell<CoreSnapshot>,
     /// The commands on documents that the clients of this core run.
-    pub activity: Activity,
+    pub activity: Rc<Activity>,
     pub(crate) mesh: Mesh,
 
     /// Logs and Raft drivers.
@@ -99,8 +101,6 @@ pub struct Core {
 
     /// This core's copy of the cluster metadata.
     pub catalog: LocalCatalog,
-    pub(crate) deleted_topics: deleted_topics::DeletedTopics,
-    pub(crate) renames: renames::Renames,
     pub(crate) meta_log: MetaLog,
     /// The other nodes.
     pub peers: Peers,
@@ -111,7 +111,8 @@ pub struct Core {
     pub clock: Clock,
     pub(crate) reconcile_queue: ReconcileQueue,
     pub(crate) follower_starts: FollowerStarts,
-    pub(crate) router: Router,
+    /// Executes commands on documents.
+    pub router: Rc<Router>,
 }
 
 impl Core {
@@ -140,23 +141,34 @@ impl Core {
             };
             Directory::start(log.clone(), driver.clone(), store, settings)
         });
-        let core = Rc::new(Self {
+        let (node, catalog, memory) =
+            (NodeId(identity.node_id), LocalCatalog::new(), Memory::new(plan));
+        let activity = Rc::new(Activity::new(node, rt.core(), mesh.len()));
+        let parts = Parts {
+            catalog: catalog.share(),
+            responses: Rc::clone(memory.fetch_responses()),
+            activity: Rc::clone(&activity),
+            transactions: Arc::clone(&shared.transactions),
+            turn: shared.evaluation_turn.clone(),
+        };
+        let router_config = config.router_config(identity.cluster_id, mesh.len());
+        let directories = directories.collect();
+        let core = Rc::new_cyclic(|core: &Weak<Self>| Self {
+            router: Router::new(rt.clone(), node, router_config, &plan, parts, core.clone()),
             lifecycle: Lifecycle::default(),
-            memory: Memory::new(plan),
+            memory,
             quotas: RefCell::new(Quotas::new()),
             counters: RefCell::new(CoreSnapshot::new(rt.core().0)),
-            activity: Activity::new(NodeId(identity.node_id), rt.core(), mesh.len()),
+            activity,
             mesh: Mesh::new(rt.core(), mesh),
-            shards: Shards::new(rt.clone(), directories.collect(), &plan),
+            shards: Shards::new(rt.clone(), directories, &plan),
             log_dirs,
             partitions: PartitionTable::new(identity.node_id),
             validator: Validator::default(),
             forwarded: ForwardedQueue::default(),
             transfer_queues: TransferQueues::default(),
             coordinators: Coordinators::default(),
-            catalog: LocalCatalog::new(),
-            deleted_topics: deleted_topics::DeletedTopics::default(),
-            renames: renames::Renames::default(),
+            catalog,
             meta_log: MetaLog::default(),
             peers: Peers::new(rt.clone(), identity, Arc::clone(&shared)),
             contacts: Contacts::new(identity.cluster_id, plan.regions / 2),
@@ -164,7 +176,6 @@ impl Core {
             clock: Clock::new(rt.clone()),
             reconcile_queue: ReconcileQueue::default(),
             follower_starts: FollowerStarts::default(),
-            router: Router::new(identity.cluster_id, &plan),
             rt,
             config,
             shared,
@@ -225,6 +236,12 @@ impl Core {
     #[must_use]
     pub fn evaluator(&self) -> Evaluator<'_> {
         Evaluator { rt: &self.rt, turn: &self.shared.evaluation_turn }
+    }
+
+    /// Returns the operations on documents for a caller.
+    #[must_use]
+    pub fn documents<'a>(&'a self, caller: &'a Caller) -> Documents<'a> {
+        self.router.documents(caller)
     }
 
     /// The topic of this name.

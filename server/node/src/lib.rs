@@ -10,32 +10,29 @@
 //! **Operations** are what the frontend and the binary call. Each has a module:
 //! - records: [`produce`], [`read`], [`offset_lookup`], [`trim`], [`partition_info`], [`locate`]
 //! - what a core provides to its shards: [`shard_requests`]
-//! - commands on collections, routed to their shards: [`documents`]
+//! - what it provides to its router: [`routing`]; requests of other nodes: [`call_links`]
 //! - consumer groups and transactions: [`groups`], [`producer_ids`]
 //! - replication between clusters: [`regions`]
 //! - metadata: [`meta`] changes the catalog, [`apply_metadata`] applies committed changes
 //! - background work: [`reconcile`], [`start_offsets`], [`leader_updates`],
-//!   [`clock_sync`], [`serve_calls`], [`verification`]
+//!   [`clock_sync`], [`serve_calls`], [`sweep`], [`verification`]
 //! - administration: [`startup`], [`health`], [`can_stop`], [`cluster_version`], [`disk`],
 //!   [`replica_stats`]
 //!
 //! **State** is in [`core`]: a [`Core`] is made of components that each own their part.
 //!
 //! **Building blocks** know nothing of `Core`: [`internal_topic`], [`remote`] (a connection to
-//! another node), [`shared`] (state of all threads), [`config`], [`cursors`] (the state of queries)
-//! and [`transactions`] (those on documents, at their router).
+//! another node), [`shared`] (state of all threads) and [`config`].
 
 pub mod addresses;
 mod apply_metadata;
+mod call_links;
 pub mod can_stop;
 pub mod clock_sync;
 pub mod cluster_version;
-mod collection;
 pub mod config;
 pub mod core;
-mod cursors;
 mod disk;
-pub mod documents;
 mod groups;
 mod health;
 mod internal_topic;
@@ -53,12 +50,13 @@ pub mod reconcile;
 pub mod regions;
 pub mod remote;
 mod replica_stats;
+mod routing;
 mod serve_calls;
 mod shard_requests;
 pub mod shared;
 mod start_offsets;
 pub mod startup;
-pub mod transactions;
+mod sweep;
 mod trim;
 pub mod verification;
 mod watch;

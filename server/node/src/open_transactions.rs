@@ -1,12 +1,9 @@
 //! Lists the open transactions of a node, both Kafka's and those on documents.
 
-use crate::{
-    Core,
-    transactions::{LIFETIME_MS, Phase, Transaction},
-};
+use crate::Core;
 use millpond_coordinator::transactions::{DescribedTransaction, State};
 use millpond_wire::messages::{Failure, OpenTransaction};
-use std::{cmp::Reverse, collections::BTreeSet, rc::Rc};
+use std::{cmp::Reverse, rc::Rc};
 
 /// Transactions that are listed, and topics that are named for each.
 const LISTED_MAX: usize = 200;
@@ -17,7 +14,7 @@ impl Core {
     pub async fn open_transactions(self: &Rc<Self>) -> Result<Vec<OpenTransaction>, Failure> {
         let of_kafka = self.transactions_here().await?;
         let mut all = Vec::from_iter(of_kafka.into_iter().filter_map(|it| self.describe_kafka(it)));
-        all.extend(self.shared.transactions.all().iter().filter_map(|it| self.describe_open(it)));
+        all.extend(self.router.open_transactions(TOPICS_MAX));
         all.sort_by_key(|transaction| Reverse(transaction.age_ms));
         all.truncate(LISTED_MAX);
         Ok(all)
@@ -33,28 +30,6 @@ impl Core {
             age_ms: self.record_ms().saturating_sub(it.began_ms).max(0) as u64,
             timeout_ms: it.timeout_ms.into(),
             topics: it.partitions.into_iter().take(TOPICS_MAX).map(|of| of.topic).collect(),
-        })
-    }
-
-    fn describe_open(&self, transaction: &Transaction) -> Option<OpenTransaction> {
-        let state = match transaction.phase() {
-            Phase::Open if !transaction.has_expired(self.cluster_time()) => "Open",
-            Phase::Committing => "Committing",
-            _ => return None,
-        };
-        let (catalog, (shards, topic_ids)) = (self.catalog.borrow(), transaction.recipients());
-        let collections = shards.into_iter().filter_map(|it| Some(catalog.partition_of(it)?.0));
-        let topics =
-            collections.chain(topic_ids.into_iter().filter_map(|id| catalog.topic_by_id(id)));
-        let names = BTreeSet::from_iter(topics.map(|topic| &topic.name));
-        let session = u128::from_be_bytes(transaction.id.session.uuid);
-        Some(OpenTransaction {
-            id: format!("{session:032x}/{}", transaction.id.number),
-            is_kafka: false,
-            state: state.into(),
-            age_ms: (self.cluster_ms() - transaction.began.ms()).max(0) as u64,
-            timeout_ms: LIFETIME_MS as u64,
-            topics: names.into_iter().take(TOPICS_MAX).cloned().collect(),
         })
     }
 }

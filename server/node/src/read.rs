@@ -397,10 +397,10 @@ impl Core {
             read.batches.truncate(taken);
         }
         if !read.batches.is_empty()
-            && !self.deleted_topics.is_empty()
+            && self.router.knows_deletions()
             && let Some((topic, _)) = self.catalog.borrow().partition_of(slice.group)
         {
-            self.deleted_topics.note_read(&topic.name);
+            self.router.note_read(&topic.name);
         }
         let state = partition.state()?;
         (read.start, read.end, read.stable) =

@@ -43,7 +43,7 @@ impl Host for Core {
     }
 
     fn group_of(&self, id: ShardId) -> Option<GroupId> {
-        Self::group_of(self, id)
+        self.router.group_of(id)
     }
 
     fn evaluator(&self) -> Evaluator<'_> {

@@ -1,8 +1,9 @@
 //! State shared by the cores and the control thread: lifecycle stage, listener ports and metrics.
 
-use crate::{addresses::Addresses, transactions::Transactions, watch::Watch};
+use crate::{addresses::Addresses, watch::Watch};
 use millpond_metadata::catalog::DiskGeneration;
 use millpond_resources::evaluator::Turn;
+use millpond_router::transactions::Transactions;
 use millpond_telemetry::metrics::{CoreSnapshot, History};
 use std::{
     fmt,
@@ -137,7 +138,7 @@ pub struct Shared {
     foreign_contact: Mutex<Option<ForeignContact>>,
     /// Unlike the other locks, this is awaited, and held for as long as an evaluation takes.
     pub(crate) evaluation_turn: Turn,
-    pub(crate) transactions: Transactions,
+    pub(crate) transactions: Arc<Transactions>,
 }
 
 impl Default for Shared {
@@ -152,7 +153,7 @@ impl Shared {
     pub fn new() -> Self {
         Self {
             stage: Watch::new(Stage::Starting),
-            transactions: Transactions::new(),
+            transactions: Arc::new(Transactions::new()),
             identity: OnceLock::new(),
             drained: Watch::default(),
             listeners: Watch::default(),

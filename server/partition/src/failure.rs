@@ -99,12 +99,6 @@ pub fn not_owner(leader: Option<NodeId>) -> Failure {
     NodeError::not_leader(leader).into()
 }
 
-/// Whether clients treat a failure as final: it has no retry delay and is not a redirect.
-#[must_use]
-pub fn is_final(failure: &Failure) -> bool {
-    failure.retry_after_ms == 0 && failure.code() != Code::NotOwner
-}
-
 /// Builds the failure for an error that a client cannot correct.
 pub fn internal(what: impl std::fmt::Display) -> Failure {
     Failure::new(Code::Internal, what.to_string(), "see the server's log")

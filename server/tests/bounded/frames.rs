@@ -1,11 +1,13 @@
 //! Malformed input: partial frames, oversized frames, other protocols, and floods of tiny frames.
 
-use crate::bounded::{
-    honest::Honest,
-    node::{MEMORY, Measured},
-    wire::{Client, Response, Swarm, batch, fill, frame, hello, produce},
+use crate::{
+    bounded::{
+        honest::Honest,
+        node::{MEMORY, Measured},
+        wire::{Client, Response, Swarm, batch, fill, frame, hello, produce},
+    },
+    harness::wait::{holds, until},
 };
-use crate::harness::wait::{holds, until};
 use bytes::{BufMut, Bytes, BytesMut};
 use millpond_wire::{
     VERSION,

@@ -1,11 +1,13 @@
 //! A well-behaved client that must be served under any abuse. It writes a few records and reads
 //! them back.
 
-use crate::bounded::{
-    node::Measured,
-    wire::{Client, Response, batch},
+use crate::{
+    bounded::{
+        node::Measured,
+        wire::{Client, Response, batch},
+    },
+    harness::node::CORES,
 };
-use crate::harness::node::CORES;
 use bytes::Bytes;
 use millpond_batch::{DecompressLimits, records, split};
 use millpond_wire::messages::{

@@ -1,11 +1,13 @@
 //! Idle connections and partitions use little memory and almost no CPU.
 
-use crate::bounded::{
-    honest::Honest,
-    node::{Bytes, Measured},
-    wire::{Client, Swarm, batch, frame, produce},
+use crate::{
+    bounded::{
+        honest::Honest,
+        node::{Bytes, Measured},
+        wire::{Client, Swarm, batch, frame, produce},
+    },
+    harness::wait::{holds, until},
 };
-use crate::harness::wait::{holds, until};
 use millpond_wire::messages::{Fetch, FetchPartition, Kind};
 use std::time::{Duration, Instant};
 

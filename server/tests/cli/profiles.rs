@@ -1,7 +1,9 @@
 //! `millpond profile` and `--profile`.
 
-use crate::harness::Node;
-use crate::harness::command::{CommandOutput, millpond};
+use crate::harness::{
+    Node,
+    command::{CommandOutput, millpond},
+};
 use std::{fs, os::unix::fs::PermissionsExt};
 
 #[test]

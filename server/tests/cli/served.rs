@@ -1,8 +1,8 @@
 //! Every command against a real server.
 
-use crate::harness::command::{CommandOutput, millpond, run, run_with};
 use crate::harness::{
     Node,
+    command::{CommandOutput, millpond, run, run_with},
     server::{Server, signal},
 };
 use serde_json::{Value, json};

@@ -1,9 +1,11 @@
 //! Topic IDs (KIP-516) and leader hints (KIP-951), tested with raw requests.
 
-use crate::harness::wait::{holds, until};
-use crate::kafka::{
-    epochs::{NOT_LEADER_OR_FOLLOWER, batch},
-    raw::Raw,
+use crate::{
+    harness::wait::{holds, until},
+    kafka::{
+        epochs::{NOT_LEADER_OR_FOLLOWER, batch},
+        raw::Raw,
+    },
 };
 use kafka_protocol::{
     messages::{

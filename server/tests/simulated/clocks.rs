@@ -3,12 +3,9 @@
 use crate::{clients::batch, history::TOPIC, nodes::Nodes, schedule::Schedule, wait::Wait};
 use millpond_bson::{Value, doc};
 use millpond_metadata::catalog::Namespace;
-use millpond_node::{
-    Core,
-    documents::{Caller, CursorOptions, DocumentError, ReadOptions},
-    meta::Change,
-};
+use millpond_node::{Core, meta::Change};
 use millpond_query::{index::Index, pipeline::Find};
+use millpond_router::{Caller, CursorOptions, DocumentError, ReadOptions};
 use millpond_runtime::{NodeId, Rt};
 use millpond_shard::{CommitTime, Statement, Write};
 use millpond_wire::messages::CreateTopic;

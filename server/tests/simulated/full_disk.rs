@@ -8,12 +8,9 @@ use crate::{
 };
 use millpond_bson::{Document, ValueRef, doc};
 use millpond_metadata::catalog::Namespace;
-use millpond_node::{
-    Core,
-    documents::{Caller, DocumentError},
-    meta::Change,
-};
+use millpond_node::{Core, meta::Change};
 use millpond_query::Code;
+use millpond_router::{Caller, DocumentError};
 use millpond_runtime::{NodeId, Rt};
 use millpond_shard::{Action, Modify, Statement, Write};
 use millpond_wire::messages::{CreateTopic, DeleteTopic, Done, Kind};

@@ -3,11 +3,9 @@
 use crate::quiet::{Result, on_node, start_empty};
 use millpond_bson::{Document, doc};
 use millpond_metadata::catalog::Namespace;
-use millpond_node::{
-    Core,
-    documents::{Batch, Caller, CursorOptions, ReadOptions},
-};
+use millpond_node::Core;
 use millpond_query::pipeline::Find;
+use millpond_router::{Batch, Caller, CursorOptions, ReadOptions};
 use millpond_runtime::{Rt, SchedulingClass};
 use millpond_shard::{Action, Modify, ReadConcern, Statement, Write};
 use std::{rc::Rc, time::Duration};

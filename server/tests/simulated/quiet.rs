@@ -8,11 +8,10 @@ use crate::{
 };
 use millpond_bson::{Document, array, doc};
 use millpond_metadata::catalog::{Namespace, STAGING};
-use millpond_node::{
-    Core,
-    documents::{Caller, Definition, DocumentError, ReadOptions},
-};
+use millpond_node::Core;
+use millpond_projections::{Definition, Projections};
 use millpond_query::{index::Index, pipeline::Find, plan::Hint};
+use millpond_router::{Caller, DocumentError, ReadOptions};
 use millpond_runtime::{NodeId, Rt, SchedulingClass};
 use millpond_shard::{Action, Modify, ReadConcern, Statement, TransactionId, Write};
 use std::{rc::Rc, time::Duration};
@@ -266,7 +265,7 @@ fn projection_that_a_wrong_clock_stops_is_counted_as_failing() {
     on_node(&nodes, async |core| {
         let definition = Definition::parse("shop", &doc! {"source": {"collection": "users"}})?;
         let (caller, name) = (Caller::default(), Namespace::parse("shop.copy").unwrap());
-        core.documents(&caller).create_projection(&name, &definition, |_| Ok(())).await
+        Projections::new(&core, &caller).create_projection(&name, &definition, |_| Ok(())).await
     });
     let has_failed = |jump_ms| {
         nodes.perform(&Fault::Kill(NODE));

@@ -1,10 +1,8 @@
 //! Catalog changes, forwarded to the catalog's leader (Kafka's controller) and retried.
 
 use crate::{Frontend, catalog::refresh_catalog};
-use millpond_node::{
-    documents::Caller,
-    meta::{Change, Changed},
-};
+use millpond_node::meta::{Change, Changed};
+use millpond_router::Caller;
 use millpond_runtime::{Nanos, Rt};
 use millpond_wire::messages::{
     AlterTopic, Code, CreateTopic, DeleteTopic, Done, Failure, Kind, PartitionInfo, ReplicaInfo,

@@ -12,15 +12,15 @@ use millpond_mongo::{
     ensure,
     reply::{CursorBatch, with_fields},
 };
-use millpond_node::{
-    documents::{
-        Batch, Caller, CursorOptions, DocumentError, Documents, EVENT_CARRIER, List, OFFSET_LOCKS,
-        PROJECTION_PROGRESS, Query,
-    },
-    regions::REGION_PROGRESS,
-};
+use millpond_node::regions::REGION_PROGRESS;
+use millpond_partition::CoreStopped;
+use millpond_projections::{PROJECTION_PROGRESS, Projections};
 use millpond_query::{Code, Error};
 use millpond_resources::MemoryPermit;
+use millpond_router::{
+    Batch, Caller, CursorOptions, DocumentError, Documents, EVENT_CARRIER, List, OFFSET_LOCKS,
+    Query,
+};
 use millpond_runtime::{Nanos, Rt, Runtime};
 use millpond_shard::CommitTime;
 use std::{borrow::Cow, cell::Cell, rc::Rc};
@@ -105,6 +105,10 @@ impl<'a> Call<'a> {
 
     pub(super) fn documents(&self) -> Documents<'_> {
         self.frontend.core.documents(&self.caller)
+    }
+
+    pub(super) fn projections(&self) -> Projections<'_> {
+        Projections::new(&self.frontend.core, &self.caller)
     }
 
     /// Returns the database, whose name must be valid.
@@ -343,4 +347,9 @@ pub(super) async fn compute<T: Send + 'static>(
     }
     let done = Box::pin(rt.offload("process a MongoDB message", job)).await;
     done.map_err(|error| Error::new(Code::INTERNAL_ERROR, error.to_string()))
+}
+
+/// Maps the failure of a call of another core.
+pub(super) fn stopped(_: CoreStopped) -> DocumentError {
+    DocumentError::core_stopped()
 }

@@ -18,12 +18,12 @@ use millpond_mongo::{
     md5::Md5,
     reply::{count, describe, with_fields},
 };
-use millpond_node::documents::{Explained, ReadOptions, options_of};
 use millpond_query::{
     Code,
     pipeline::Find,
     plan::{Hint, Hints},
 };
+use millpond_router::{Explained, ReadOptions, options_of};
 use millpond_runtime::Rt;
 use millpond_shard::Totals;
 use std::{collections::BTreeSet, mem, sync::Arc};

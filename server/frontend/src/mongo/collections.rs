@@ -10,8 +10,8 @@ use millpond_mongo::{
     command::{collection, options::Kind},
     ensure,
 };
-use millpond_node::documents::{DocumentError, SYSTEM_VIEWS, options_of};
 use millpond_query::Code;
+use millpond_router::{DocumentError, SYSTEM_VIEWS, options_of};
 use millpond_runtime::{Rt, rt::timeout};
 use std::time::Duration;
 

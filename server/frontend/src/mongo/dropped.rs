@@ -13,8 +13,8 @@ use millpond_metadata::{
     security::acl::Operation::{Create, Describe, Write},
 };
 use millpond_mongo::{command::collection, ensure};
-use millpond_node::documents::Dropped;
 use millpond_query::Code;
+use millpond_router::Dropped;
 
 pub(super) async fn list(call: &Call<'_>) -> Result {
     collection::list_dropped(call.request)?;

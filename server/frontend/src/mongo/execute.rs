@@ -15,10 +15,10 @@ use millpond_mongo::{
     Common, Request, Trait, ensure,
     reply::{Envelope, error_fields, resumable_labels},
 };
-use millpond_node::documents::DocumentError;
 use millpond_partition::NodeError;
 use millpond_query::{Code, Error};
 use millpond_resources::MemoryPermit;
+use millpond_router::DocumentError;
 use millpond_runtime::{Nanos, Rt};
 use millpond_telemetry::{activity::Class, metrics::RequestKind};
 use millpond_wire::messages::Code as NativeCode;

@@ -13,8 +13,8 @@ use millpond_mongo::{
     command::plan_cache::Example,
     reply::{count, describe::VERSION, with_fields},
 };
-use millpond_node::documents::{Access, Explained, Query};
 use millpond_query::{pipeline::Find, plan::hash_without_constants};
+use millpond_router::{Access, Explained, Query};
 use millpond_runtime::Rt;
 
 /// The longest command that the reply repeats.

@@ -10,8 +10,8 @@ use millpond_mongo::{
     },
     reply::{count, describe},
 };
-use millpond_node::documents::{DocumentError, options_of};
 use millpond_query::{Error, index::Index};
+use millpond_router::{DocumentError, options_of};
 use millpond_runtime::Rt;
 
 pub(super) async fn create(call: &Call<'_>) -> Result {

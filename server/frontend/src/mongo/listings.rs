@@ -11,9 +11,9 @@ use millpond_mongo::{
     ensure,
     reply::{describe, with_fields},
 };
-use millpond_node::documents::{List, PROJECTION_OPTION, SYSTEM_VIEWS, options_of, shard_key_of};
 use millpond_query::{Code, Context, Filter, filter::refuse_searches};
 use millpond_resources::evaluator::Movable;
+use millpond_router::{List, PROJECTION_OPTION, SYSTEM_VIEWS, options_of, shard_key_of};
 use millpond_runtime::Rt;
 use millpond_shard::Totals;
 use std::{collections::BTreeSet, sync::Arc};

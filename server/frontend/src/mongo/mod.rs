@@ -1,7 +1,7 @@
 //! MongoDB's protocol: every node responds as a `mongos`.
 //!
 //! The commands of a connection execute one after the other. `millpond_mongo` parses them, the
-//! handlers here check ACLs, and `millpond_node::documents` routes them to the shards.
+//! handlers here check ACLs, and `millpond_router` routes them to the shards.
 //!
 //! - [`transport`]: frames and their replies; [`memory`]: their budget
 //! - [`execute`]: one command, whichever protocol carried it

@@ -3,7 +3,7 @@
 //! A client sees those of other users only with `Describe` on the cluster, and their arguments only
 //! if it may read the collection.
 
-use super::call::{Call, Result};
+use super::call::{Call, Result, stopped};
 use millpond_bson::{Document, DocumentBuilder, Value, doc};
 use millpond_metadata::{
     catalog::Namespace,
@@ -16,14 +16,12 @@ use millpond_mongo::{
     command::operation,
     reply::{count, describe::SESSION_MINUTES},
 };
-use millpond_node::{
-    Core,
-    documents::{IdleCursor, List},
-};
+use millpond_node::Core;
 use millpond_query::{
     Code, Error,
     pipeline::{CurrentOp, ListLocalSessions},
 };
+use millpond_router::{IdleCursor, List};
 use millpond_runtime::{Nanos, Rt};
 use millpond_telemetry::activity::{Class, Client, Operation, OperationId};
 use std::{collections::BTreeMap, rc::Rc};
@@ -98,12 +96,18 @@ pub(super) async fn list(call: &Call<'_>, wanted: &CurrentOp) -> Result<List> {
     let mut entries = Vec::new();
     for id in core.core_ids() {
         let (user, lists_idle) = (only.clone(), wanted.idle_connections);
-        for connection in core.at(id, move |core| connections(core, user, lists_idle)).await? {
+        for connection in
+            core.at(id, move |core| connections(core, user, lists_idle)).await.map_err(stopped)?
+        {
             entries.push(describe_connection(call, connection));
             call.rt().yield_if_needed().await;
         }
         if wanted.idle_cursors {
-            for cursor in core.at(id, async |core| core.idle_cursors(ENTRIES_MAX)).await? {
+            for cursor in core
+                .at(id, async |core| core.router.idle_cursors(ENTRIES_MAX))
+                .await
+                .map_err(stopped)?
+            {
                 if only.as_ref().is_none_or(|user| *user == cursor.user) {
                     entries.push(describe_cursor(call, cursor));
                 }
@@ -230,7 +234,7 @@ pub(super) async fn kill(call: &Call<'_>) -> Result {
         }
         is_allowed
     });
-    if !is_allowed.await? {
+    if !is_allowed.await.map_err(stopped)? {
         return Err(Error::new(Code::UNAUTHORIZED, "the operation belongs to another user").into());
     }
     Ok(doc! {"info": "attempting to kill op"}.into())
@@ -250,7 +254,11 @@ pub(super) async fn sessions(call: &Call<'_>, of: &ListLocalSessions) -> Result<
     let _permit = core.memory.fetch_responses().take(CORE_BYTES * core.cores()).await;
     let mut idle = BTreeMap::new();
     for id in core.core_ids() {
-        for session in core.at(id, async |core| core.activity.sessions(core.rt.mono())).await? {
+        for session in core
+            .at(id, async |core| core.activity.sessions(core.rt.mono()))
+            .await
+            .map_err(stopped)?
+        {
             if session.idle_ns < SESSION_NS
                 && (of.all_users || users.binary_search(&session.user).is_ok())
             {

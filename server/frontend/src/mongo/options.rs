@@ -10,8 +10,8 @@ use millpond_mongo::{
     command::{coll_mod, collection, create},
     ensure,
 };
-use millpond_node::documents::options_of;
 use millpond_query::{Code, Error, index::Index};
+use millpond_router::options_of;
 use millpond_runtime::Rt;
 
 /// Attempts of a `collMod` whose collection other commands keep changing.

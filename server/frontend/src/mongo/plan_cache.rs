@@ -10,11 +10,11 @@ use millpond_mongo::command::{
     options::Kind,
     plan_cache::{self, Example, SetFilter},
 };
-use millpond_node::documents::{DocumentError, options_of};
 use millpond_query::{
     Error,
     plan::{IndexFilter, shape_of},
 };
+use millpond_router::{DocumentError, options_of};
 use millpond_shard::indexes::IndexCommand;
 
 pub(super) async fn clear(call: &Call<'_>) -> Result {

@@ -8,7 +8,7 @@ use millpond_metadata::security::acl::{
     ResourceType::Topic,
 };
 use millpond_mongo::command::projection;
-use millpond_node::documents::{Definition, ProjectionChange};
+use millpond_projections::{Definition, ProjectionChange};
 use millpond_query::Error;
 
 pub(super) async fn create(call: &Call<'_>) -> Result {
@@ -20,14 +20,14 @@ pub(super) async fn create(call: &Call<'_>) -> Result {
         .emitted_topic()
         .map_or(Ok(()), |topic| call.authorize_resource(Write, Topic, topic))?;
     let created =
-        call.documents().create_projection(&name, &definition, |it| call.authorize_reads(it));
+        call.projections().create_projection(&name, &definition, |it| call.authorize_reads(it));
     Ok(doc! {"version": created.await? as i32}.into())
 }
 
 /// Lists the versions of one projection or, with the argument 1, of all in the database.
 pub(super) async fn list(call: &Call<'_>) -> Result {
     let only = call.request.value().as_str();
-    let all = call.documents().list_projections(call.database()?, |name| {
+    let all = call.projections().list_projections(call.database()?, |name| {
         only.is_none_or(|only| name.collection() == only) && call.may(Describe, name)
     });
     call.reply_with_list("projections", all.await?.into(), &Document::new()).await
@@ -49,11 +49,11 @@ pub(super) async fn alter(call: &Call<'_>) -> Result {
             .into());
         }
     };
-    let changed = call.documents().change_projection(&call.namespace()?, version, change).await?;
+    let changed = call.projections().change_projection(&call.namespace()?, version, change).await?;
     Ok(doc! {"version": changed as i32}.into())
 }
 
 pub(super) async fn drop(call: &Call<'_>) -> Result {
-    call.documents().drop_projection(&call.namespace()?, projection::drop(call.request)?).await?;
+    call.projections().drop_projection(&call.namespace()?, projection::drop(call.request)?).await?;
     Ok(Reply::default())
 }

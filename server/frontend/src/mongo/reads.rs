@@ -19,8 +19,8 @@ use millpond_mongo::{
     },
     ensure, reply,
 };
-use millpond_node::documents::{Caller, DocumentError, Query, ReadOptions, options_of};
 use millpond_query::{Code, pipeline::Source};
+use millpond_router::{Caller, DocumentError, Query, ReadOptions, options_of};
 use millpond_runtime::Rt;
 use millpond_shard::ReadConcern;
 

@@ -5,7 +5,7 @@ use super::call::{Call, Reply, Result};
 use millpond_bson::{Value, doc};
 use millpond_metadata::security;
 use millpond_mongo::{command::session, reply::describe::SESSION_MINUTES};
-use millpond_node::documents::Sessions;
+use millpond_router::Sessions;
 use millpond_runtime::rt::timeout;
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! The parameters, the log and the links of this node. Changes last until it restarts.
 
-use super::call::{Call, Reply, Result};
+use super::call::{Call, Reply, Result, stopped};
 use crate::sasl::SaslMechanism;
 use millpond_bson::{Value, doc, value};
 use millpond_metadata::security::acl::Operation::{AlterConfigs, DescribeConfigs};
@@ -127,7 +127,7 @@ pub(super) async fn drop_connections(call: &Call<'_>) -> Result {
         .collect();
     for id in core.core_ids() {
         let nodes = nodes.clone();
-        core.at(id, async move |core| core.close_links(&nodes)).await?;
+        core.at(id, async move |core| core.router.close_links(&nodes)).await.map_err(stopped)?;
     }
     Ok(Reply::default())
 }

@@ -4,8 +4,8 @@ use super::call::{Call, Result};
 use millpond_bson::{ArrayBuilder, Document, DocumentBuilder, ValueRef, doc};
 use millpond_metadata::security::acl::Operation::Describe;
 use millpond_mongo::command::{collection, options::Kind};
-use millpond_node::documents::options_of;
 use millpond_query::Code;
+use millpond_router::options_of;
 use millpond_runtime::Rt;
 
 /// Size of the reported errors at which the search ends.

@@ -1,13 +1,14 @@
 //! The counters of this node. Replies leave out the fields for which Millpond has no true value.
 
 use super::{
-    call::{Call, Reply, Result},
+    call::{Call, Reply, Result, stopped},
     host,
 };
 use millpond_bson::{Document, DocumentBuilder, Value, doc};
 use millpond_metadata::{catalog::Namespace, security::acl::Operation::Describe};
 use millpond_mongo::reply::{count, describe, with_fields};
-use millpond_node::{Core, documents::LinkCounts};
+use millpond_node::Core;
+use millpond_router::LinkCounts;
 use millpond_runtime::{NodeId, Rt};
 use millpond_telemetry::{
     activity::{Class, Tally, Usage},
@@ -33,7 +34,7 @@ async fn counts(core: Rc<Core>) -> Counts {
         statements: Class::ALL.map(|class| activity.statements(class)),
         requests: activity.requests(),
         active: activity.clients().iter().filter(|client| client.is_active()).count() as u64,
-        cursors: core.open_cursors() as u64,
+        cursors: core.router.open_cursors() as u64,
         sessions: activity.sessions(core.rt.mono()).len() as u64,
     }
 }
@@ -44,7 +45,7 @@ pub(super) async fn server_status(call: &Call<'_>) -> Result {
     let (frontend, core) = (call.frontend, &call.frontend.core);
     let mut counted = Vec::new();
     for id in core.core_ids() {
-        counted.push(core.at(id, counts).await?);
+        counted.push(core.at(id, counts).await.map_err(stopped)?);
     }
     let total = |of: &dyn Fn(&Counts) -> u64| counted.iter().map(of).sum::<u64>();
     let statements = |class: Class| total(&|it| it.statements[class as usize]) as i64;
@@ -139,7 +140,7 @@ pub(super) async fn connection_pools(call: &Call<'_>) -> Result {
     let (mut opened, mut nodes) = (0, BTreeMap::<NodeId, (u64, u64)>::new());
     for id in core.core_ids() {
         let LinkCounts { opened: here, busy, idle } =
-            core.at(id, async |core| core.link_counts()).await?;
+            core.at(id, async |core| core.router.link_counts()).await.map_err(stopped)?;
         opened += here;
         busy.into_iter().for_each(|(node, links)| nodes.entry(node).or_default().0 += links);
         idle.into_iter().for_each(|(node, links)| nodes.entry(node).or_default().1 += links);

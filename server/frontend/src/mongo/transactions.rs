@@ -6,8 +6,8 @@ use millpond_mongo::{
     InTransaction,
     command::transaction::{self, Processed, encode_token},
 };
-use millpond_node::documents::{OffsetOutcome, RecoveryToken, Source, Written};
 use millpond_query::{Code, Error};
+use millpond_router::{OffsetOutcome, RecoveryToken, Source, Written};
 use millpond_runtime::{GroupId, Rt};
 use millpond_shard::{Outcome, Statement, TransactionId};
 

@@ -19,8 +19,8 @@ use millpond_mongo::{
     ensure,
     reply::count,
 };
-use millpond_node::documents::List;
 use millpond_query::{Code, Error};
+use millpond_router::List;
 use millpond_runtime::Rt;
 use std::{collections::BTreeSet, num::NonZeroU32, rc::Rc};
 

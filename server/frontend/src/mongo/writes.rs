@@ -16,8 +16,8 @@ use millpond_mongo::{
     },
     reply::{is_transient, write as reply},
 };
-use millpond_node::documents::Written;
 use millpond_query::{Code, Error};
+use millpond_router::Written;
 use millpond_runtime::{Rt, rt::timeout};
 use std::time::Duration;
 

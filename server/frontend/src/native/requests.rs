@@ -27,11 +27,11 @@ use millpond_metadata::{
 use millpond_node::{
     can_stop::can_stop,
     cluster_version,
-    documents::Caller,
     meta::{Change, Changed},
     read::{Fetched, PARTITION_BYTES},
 };
 use millpond_resources::{MemoryPermit, RequestPermit};
+use millpond_router::Caller;
 use millpond_runtime::{GroupId, NodeId, Rt};
 use millpond_wire::{
     frame::{Flags, Frame, encode_into},

@@ -9,17 +9,18 @@ use millpond_runtime::{GroupId, NodeId};
 use std::{
     cell::{Cell, Ref, RefCell},
     collections::BTreeSet,
+    rc::Rc,
 };
 
 /// The catalog as far as this core has applied it. Only committed metadata changes it.
 pub struct LocalCatalog {
-    catalog: RefCell<Catalog>,
+    catalog: Rc<RefCell<Catalog>>,
     version: Cell<u64>,
 }
 
 impl LocalCatalog {
     pub(super) fn new() -> Self {
-        Self { catalog: RefCell::new(Catalog::new()), version: Cell::new(0) }
+        Self { catalog: Rc::new(RefCell::new(Catalog::new())), version: Cell::new(0) }
     }
 
     /// Borrows the catalog. The borrow must not be held across an await.
@@ -27,8 +28,13 @@ impl LocalCatalog {
         self.catalog.borrow()
     }
 
+    /// Returns the catalog for a component that only reads it.
+    pub(super) fn share(&self) -> Rc<RefCell<Catalog>> {
+        Rc::clone(&self.catalog)
+    }
+
     /// A number that increases whenever this copy changes.
-    pub(crate) fn version(&self) -> u64 {
+    pub fn version(&self) -> u64 {
         self.version.get()
     }
 

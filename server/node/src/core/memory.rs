@@ -3,7 +3,7 @@
 use millpond_log::Log;
 use millpond_resources::{MemoryPlan, Pool, RequestPools};
 use millpond_runtime::{Rt, Runtime, SchedulingClass};
-use std::cell::Cell;
+use std::{cell::Cell, rc::Rc};
 
 /// Memory for in-flight requests, divided according to a [`MemoryPlan`].
 #[derive(Debug)]
@@ -11,7 +11,7 @@ pub struct Memory {
     plan: MemoryPlan,
     has_documents: Cell<bool>,
     forwarding: Pool,
-    fetch_responses: Pool,
+    fetch_responses: Rc<Pool>,
     requests: RequestPools,
 }
 
@@ -21,7 +21,7 @@ impl Memory {
             plan,
             has_documents: Cell::new(false),
             forwarding: Pool::new(plan.forwarding),
-            fetch_responses: Pool::new(plan.fetch_responses),
+            fetch_responses: Rc::new(Pool::new(plan.fetch_responses)),
             requests: RequestPools::new(&plan),
         }
     }
@@ -60,7 +60,7 @@ impl Memory {
     }
 
     /// Memory for unsent fetch responses.
-    pub fn fetch_responses(&self) -> &Pool {
+    pub fn fetch_responses(&self) -> &Rc<Pool> {
         &self.fetch_responses
     }
 

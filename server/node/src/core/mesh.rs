@@ -95,7 +95,8 @@ impl Core {
         reply_rx.await.map_err(|_| CoreStopped)
     }
 
-    async fn spawn_at<F>(
+    /// Starts `job` as a task of any core.
+    pub(crate) async fn spawn_at<F>(
         self: &Rc<Self>,
         core: CoreId,
         job: impl FnOnce(Rc<Self>) -> F + Send + 'static,

@@ -13,7 +13,6 @@ use millpond_coordinator::{
     consumer::{self, ConsumerHeartbeatResponse},
     transactions::{DescribedTransaction, Step},
 };
-use millpond_partition::failure::is_final;
 use millpond_wire::messages::{
     CommitOffsetsReply, DescribeGroupReply, Done, Failure, FetchOffsetsReply, GroupHeartbeatReply,
     JoinTransactionReply, TransactionRefusal,
@@ -48,7 +47,7 @@ from_memory!(DescribedTransaction => |_| true);
 // A repeated end request or an already added partition writes nothing; the transaction number comes
 // from memory.
 from_memory!(Step, JoinTransactionReply, u32 => |_| true);
-from_memory!(Failure => is_final);
+from_memory!(Failure => Failure::is_final);
 from_memory!(millpond_coordinator::Refused, TransactionRefusal => |_| true);
 from_memory!(classic::Refused => |refused| {
     use classic::Refused::{MemberIdRequired, Rebalance, StaleEpoch};

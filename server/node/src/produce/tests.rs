@@ -1,6 +1,5 @@
 use super::*;
 use crate::{
-    documents::Caller,
     meta::Change,
     startup::tests::{NODE, core},
 };
@@ -9,6 +8,7 @@ use millpond_log::GroupConfig;
 use millpond_metadata::catalog::{LogDirId, Namespace, TopicSettings};
 use millpond_partition::failure::code_of;
 use millpond_raft::Membership;
+use millpond_router::Caller;
 use millpond_runtime::{NodeId, Offset, sim::Sim};
 use millpond_wire::messages::{Code, CreateTopic, DeleteRecords, DeleteTopic};
 use std::{collections::BTreeMap, time::Duration};

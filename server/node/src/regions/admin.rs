@@ -1,13 +1,14 @@
 //! The commands of operators. Each checks what the region map cannot know, and then proposes edits.
 
 use super::messages::{Call, Progress, Result, caller, refused, unavailable};
-use crate::{collection::options_of, core::Core};
+use crate::core::Core;
 use millpond_bson::Document;
 use millpond_metadata::catalog::{
     CONFLICTS, DROPPED, Namespace, STAGING, Topic,
     regions::{Edit, Mode, Region, RegionId, RegionMap, Stream},
 };
 use millpond_query::index::Index;
+use millpond_router::options_of;
 use millpond_runtime::Rt;
 use millpond_shard::version::Policy;
 use std::{net::SocketAddr, rc::Rc, time::Duration};
@@ -225,7 +226,7 @@ impl Core {
             && topic.name != CONFLICTS
         {
             return fail("it is internal");
-        } else if has("viewOn") || has("capped") || has(crate::documents::PROJECTION_OPTION) {
+        } else if has("viewOn") || has("capped") || has(millpond_router::PROJECTION_OPTION) {
             return fail("it is a view, a projection or a capped collection");
         }
         let specs = self.documents(&caller()).index_specs(namespace).await.map_err(unavailable)?;

@@ -1,11 +1,12 @@
 //! Proposes the next version of the region map: the proposer of Paxos. Any core can be one.
 
 use super::messages::{Call, Reply, Result, caller, refused, unavailable};
-use crate::{core::Core, documents::concurrent::run_until_true};
+use crate::core::Core;
 use bytes::Bytes;
 use millpond_metadata::catalog::regions::{
     self, Ballot, Edit, RegionId, RegionMap, Regions, Step, Vote,
 };
+use millpond_router::concurrent::run_until_true;
 use millpond_runtime::{Rt, SchedulingClass, rt::timeout};
 use std::{cell::RefCell, rc::Rc, time::Duration};
 

@@ -5,11 +5,11 @@ use super::{
     messages::{Call, Result, caller, unavailable, unpack},
     worker::Worker,
 };
-use crate::documents::concurrent::try_join_all;
 use futures_lite::future::zip;
 use millpond_bson::Document;
 use millpond_metadata::catalog::regions::RegionId;
 use millpond_partition::regional::Role;
+use millpond_router::concurrent::try_join_all;
 use millpond_runtime::Rt;
 use millpond_shard::{ErrorKind, shipping::Shipped};
 use millpond_shard_engine::merge::merge;

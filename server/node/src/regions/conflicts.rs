@@ -4,7 +4,7 @@
 //! can discard parts of that too. So recording it again, or in several regions, leaves one document.
 
 use super::messages::{Result, caller, unavailable};
-use crate::{core::Core, documents::Written};
+use crate::core::Core;
 use bytes::Bytes;
 use millpond_batch::{DecompressLimits, Header, Record, records};
 use millpond_bson::{DEPTH_MAX, Document, DocumentBuilder, Timestamp, Value, doc, key};
@@ -14,6 +14,7 @@ use millpond_metadata::{
 };
 use millpond_partition::regional::Role;
 use millpond_query::{Code, Error};
+use millpond_router::Written;
 use millpond_runtime::Rt;
 use millpond_shard::{
     Action, Modify, Statement, Write,

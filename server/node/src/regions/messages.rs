@@ -1,12 +1,12 @@
 //! The calls between regions, in the encoding of [`millpond_shard::proto`], and their failures.
 
-use crate::documents::Caller;
 use bytes::Bytes;
 use millpond_batch::{Builder, Compression, DecompressLimits, check, records};
 use millpond_calls::CallClass;
 use millpond_metadata::catalog::regions::RegionId;
 use millpond_partition::regional::Takeover;
 use millpond_resources::MemoryPermit;
+use millpond_router::Caller;
 use millpond_runtime::{Offset, Rt, Runtime};
 use millpond_shard::{
     Request,

@@ -4,11 +4,12 @@
 //! yet waits in memory; a new agent reads the compacted logs from their start.
 
 use super::messages::{Call, GroupPage, GroupPosition, Result, unavailable};
-use crate::{core::Core, documents::concurrent::try_join_all};
+use crate::core::Core;
 use millpond_batch::{DecompressLimits, records};
 use millpond_coordinator::CommittedOffset;
 use millpond_metadata::catalog::{OFFSETS, regions::RegionId};
 use millpond_partition::failure::not_owner;
+use millpond_router::concurrent::try_join_all;
 use millpond_runtime::{Offset, Rt, rt::timeout};
 use millpond_wire::messages::Position;
 use std::{cell::RefCell, collections::BTreeMap, convert::Infallible, rc::Rc, time::Duration};

@@ -1,12 +1,13 @@
 //! Reports on the regions as this one sees them: contact, lag and problems.
 
 use super::messages::{Address, PartitionCall, Progress, Result, caller, unavailable};
-use crate::{core::Core, documents::concurrent::try_join_all};
+use crate::core::Core;
 use millpond_metadata::catalog::{
     CatalogError,
     regions::{RegionId, RegionMap, Stream},
 };
 use millpond_partition::{Partition, regional::Role};
+use millpond_router::concurrent::try_join_all;
 use millpond_runtime::{CoreId, Nanos, Offset, Rt, rt::timeout};
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 

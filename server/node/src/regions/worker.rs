@@ -4,7 +4,7 @@ use super::{
     messages::{Address, Page, PartitionCall, Pull, Reply, Result, unavailable},
     source::is_visible,
 };
-use crate::{core::Core, documents::concurrent::run_until_true};
+use crate::core::Core;
 use bytes::Bytes;
 use millpond_log::ReadLimits;
 use millpond_metadata::catalog::regions::RegionId;
@@ -12,6 +12,7 @@ use millpond_partition::{
     Partition,
     regional::{FormerHome, Role, Takeover},
 };
+use millpond_router::concurrent::run_until_true;
 use millpond_runtime::{Offset, Rt, Term};
 use std::{cell::RefCell, collections::BTreeSet, ops::Range, rc::Rc, time::Duration};
 

@@ -200,17 +200,13 @@ pub async fn load_catalog(
     for id in core.core_ids() {
         core.at(id, |core| async move {
             core.start_sweeps();
-            core.start_projections();
             core.start_transaction_recovery();
             start_coordinators(&core).await
         })
         .await
         .map_err(lost)??;
     }
-    core.drop_abandoned_staging();
-    core.remove_spill_files().await;
-    core.expire_collections();
-    crate::documents::start_purging(core);
+    core.router.start_for_node().await;
     let topics = core.catalog.borrow().topics().count();
     let partitions = core.catalog.borrow().partitions();
     let epoch = core.catalog.borrow().epoch();

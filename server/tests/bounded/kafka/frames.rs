@@ -5,8 +5,10 @@ use super::{
     client::{Raw, Received, advertised},
     requests::{ValidRequest, frame},
 };
-use crate::bounded::{honest::Honest, node::Measured};
-use crate::harness::wait::TIMEOUT;
+use crate::{
+    bounded::{honest::Honest, node::Measured},
+    harness::wait::TIMEOUT,
+};
 use std::time::Duration;
 
 /// Number of concurrent connections.

@@ -2,12 +2,14 @@
 //! decode and respond to.
 
 use super::{client::Raw, requests::frame};
-use crate::bounded::{
-    honest::Honest,
-    node::{MEMORY, Measured},
-    wire::{Client, fill},
+use crate::{
+    bounded::{
+        honest::Honest,
+        node::{MEMORY, Measured},
+        wire::{Client, fill},
+    },
+    harness::wait::TIMEOUT,
 };
-use crate::harness::wait::TIMEOUT;
 use std::time::Duration;
 
 /// Request size: slightly below the limit of a server with the smallest memory budget.

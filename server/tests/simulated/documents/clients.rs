@@ -5,8 +5,8 @@ use crate::{history::History as Marks, nodes::RunningCores};
 use futures_lite::future::zip;
 use millpond_bson::{Document, doc};
 use millpond_metadata::catalog::Namespace;
-use millpond_node::documents::{Caller, CursorOptions, DocumentError, Documents, ReadOptions};
 use millpond_query::pipeline::Find;
+use millpond_router::{Caller, CursorOptions, DocumentError, Documents, ReadOptions};
 use millpond_runtime::{
     Rt, Runtime, SchedulingClass,
     rt::{timeout, to_next},

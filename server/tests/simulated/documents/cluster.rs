@@ -14,9 +14,10 @@ use crate::{
 use millpond_batch::{DecompressLimits, records};
 use millpond_bson::{Document, key};
 use millpond_log::{Log, ReadLimits};
-use millpond_node::{Core, NodeConfig, documents::Caller, meta::Change};
+use millpond_node::{Core, NodeConfig, meta::Change};
 use millpond_query::index::Index;
 use millpond_raft::Driver;
+use millpond_router::Caller;
 use millpond_runtime::{CoreId, GroupId, NodeId, Offset, Rt, SchedulingClass, sim::FaultPlan};
 use millpond_shard::{Wire, entry::Entry, indexes::IndexEntry, record, session::Run};
 use millpond_shard_engine::Contents;

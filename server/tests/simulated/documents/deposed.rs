@@ -6,7 +6,7 @@ use super::{
     schedule::{Plan, Step},
 };
 use millpond_bson::doc;
-use millpond_node::documents::Caller;
+use millpond_router::Caller;
 use millpond_runtime::{CoreId, Rt, SchedulingClass};
 use millpond_shard::{Action, Modify, Operation, ReadConcern, Request, Statement, Write};
 use std::time::Duration;

@@ -6,8 +6,8 @@ use super::{
     history::Watch,
 };
 use millpond_bson::{Document, ValueRef, array};
-use millpond_node::documents::{Batch, CursorOptions, DocumentError, ReadOptions};
 use millpond_query::Code;
+use millpond_router::{Batch, CursorOptions, DocumentError, ReadOptions};
 use millpond_runtime::Rt;
 use std::time::Duration;
 

@@ -6,8 +6,8 @@ use super::{
 };
 use millpond_bson::{Document, DocumentRef, Value, doc};
 use millpond_metadata::catalog::{Namespace, regions::Mode};
-use millpond_node::documents::{Caller, CursorOptions, DocumentError, ReadOptions};
 use millpond_query::{Code, pipeline::Find};
+use millpond_router::{Caller, CursorOptions, DocumentError, ReadOptions};
 use millpond_runtime::Rt;
 use millpond_shard::{Action, Modify, ReadConcern, Statement, TransactionId, Write};
 

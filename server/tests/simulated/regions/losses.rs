@@ -17,8 +17,9 @@ use crate::{
 use millpond_batch::Producer;
 use millpond_bson::{Document, Value, doc};
 use millpond_metadata::catalog::CONFLICTS;
-use millpond_node::{documents::Caller, regions::RegionCommand};
+use millpond_node::regions::RegionCommand;
 use millpond_query::index::Index;
+use millpond_router::Caller;
 use millpond_shard::{Action, Modify, Statement};
 use millpond_wire::messages::{
     Code, CommitOffsets, DeleteGroup, FetchOffsets, Kind, Position, Produce, ProduceBatch,

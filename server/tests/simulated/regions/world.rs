@@ -13,7 +13,8 @@ use crate::{
 };
 use millpond_bson::{Document, doc};
 use millpond_metadata::catalog::regions::{Mode, RegionMap};
-use millpond_node::{NodeConfig, documents::Caller, meta::Change, regions::RegionCommand};
+use millpond_node::{NodeConfig, meta::Change, regions::RegionCommand};
+use millpond_router::Caller;
 use millpond_runtime::{CoreId, Nanos, NodeId, Rt, Runtime, SchedulingClass, sim::FaultPlan};
 use millpond_store::StoreConfig;
 use millpond_wire::messages::{AlterTopic, CreateTopic, Setting};

@@ -7,11 +7,9 @@ use super::{
 use crate::{history::History as Marks, nodes::RunningCores};
 use millpond_bson::{Document, ValueRef, array, doc};
 use millpond_metadata::catalog::Namespace;
-use millpond_node::{
-    Core,
-    documents::{Batch, Caller, CursorOptions, DocumentError, ReadOptions, RecoveryToken},
-};
+use millpond_node::Core;
 use millpond_query::{Code, pipeline::Find};
+use millpond_router::{Batch, Caller, CursorOptions, DocumentError, ReadOptions, RecoveryToken};
 use millpond_runtime::{NodeId, Rt, Runtime, SchedulingClass, rt::timeout};
 use millpond_shard::{
     Action, CommitTime, Modify, ReadConcern, Statement, TransactionId, Write, transaction::Event,
@@ -263,8 +261,7 @@ impl Client {
         let id = self.caller().transaction_id(self.workload.marks.value()).unwrap();
         let body = async move |command: Command| {
             let documents = command.core.documents(&command.caller);
-            let source =
-                millpond_node::documents::Source { topic: LEDGER, topic_id: None, partition: 0 };
+            let source = millpond_router::Source { topic: LEDGER, topic_id: None, partition: 0 };
             let added = documents.add_offset(GROUP, source, first..first + 1).await;
             if matches!(&added, Err(DocumentError::Failed(it)) if it.code == Code::STALE_EPOCH) {
                 command.workload.marks.mark("offsets refused");

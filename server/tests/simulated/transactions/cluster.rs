@@ -17,12 +17,10 @@ use millpond_batch::{DecompressLimits, records};
 use millpond_bson::doc;
 use millpond_log::ReadLimits;
 use millpond_metadata::catalog::{Namespace, Partition};
-use millpond_node::{
-    Core, NodeConfig,
-    documents::{Caller, CursorOptions, Definition, ProjectionChange, ReadOptions},
-    meta::Change,
-};
+use millpond_node::{Core, NodeConfig, meta::Change};
+use millpond_projections::{Definition, ProjectionChange, Projections};
 use millpond_query::{index::Index, pipeline::Find};
+use millpond_router::{Caller, CursorOptions, ReadOptions};
 use millpond_runtime::{
     CoreId, NodeId, Offset, Rt, SchedulingClass,
     sim::{FaultPlan, ScheduleRng},
@@ -122,7 +120,7 @@ impl Cluster {
             let spec = doc! {"source": {"topic": LEDGER}, "pipeline": [group]};
             let (caller, definition) =
                 (Caller::default(), Definition::parse("bank", &spec).unwrap());
-            core.documents(&caller)
+            Projections::new(&core, &caller)
                 .create_projection(&projection(), &definition, |_| Ok(()))
                 .await
                 .ok()
@@ -216,7 +214,10 @@ impl Cluster {
             let deadline = Some(core.rt.mono() + DELAY_MAX.as_nanos() as u64);
             let (caller, name) = (Caller { deadline, ..Caller::default() }, projection());
             let documents = core.documents(&caller);
-            documents.change_projection(&name, None, ProjectionChange::Wait).await.ok()?;
+            Projections::new(&core, &caller)
+                .change_projection(&name, None, ProjectionChange::Wait)
+                .await
+                .ok()?;
             let options = ReadOptions { concern: ReadConcern::Linearizable, ..<_>::default() };
             let query = documents.find(&name, &Find::default(), &options).await.ok()?;
             let batch = documents.open(query, CursorOptions::default()).await.ok()?;

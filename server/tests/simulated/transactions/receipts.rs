@@ -11,8 +11,8 @@ use super::{
 };
 use millpond_bson::{Document, ValueRef, array, doc};
 use millpond_metadata::catalog::{DROPPED, Namespace};
-use millpond_node::documents::{CursorOptions, DocumentError, ReadOptions};
 use millpond_query::{Code, ResumeToken, pipeline::Find};
+use millpond_router::{CursorOptions, DocumentError, ReadOptions};
 use millpond_runtime::Rt;
 use millpond_shard::{Action, CommitTime, Modify, ReadConcern, Statement, Write};
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,7 +6,8 @@ use super::{
 };
 use millpond_bson::doc;
 use millpond_metadata::catalog::Namespace;
-use millpond_node::{documents::Caller, meta::Change};
+use millpond_node::meta::Change;
+use millpond_router::Caller;
 use millpond_runtime::Rt;
 use millpond_shard::{ReadConcern, Statement, Write, transaction::Event};
 use millpond_wire::messages::CreateTopic;

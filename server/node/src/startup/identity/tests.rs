@@ -173,13 +173,21 @@ fn corrupt_identity_is_reported_and_not_modified() {
     let mut flipped = good.clone();
     flipped[20] ^= 1;
     assert_eq!(why(flipped), "its checksum is wrong");
-    let mut later = good.clone();
-    later[8] = 99;
-    assert!(why(sealed(later)).starts_with("the cluster version is 99, but the release"));
     let log_dirs = |log_dirs: u16| encode(Identity { log_dirs, ..IDENTITY });
     assert_eq!(why(log_dirs(0)), "invalid number of log directories: 0");
     assert_eq!(why(log_dirs(LOG_DIRS_MAX + 1)), "invalid number of log directories: 1025");
     assert_ne!(why(Vec::new()), "", "an empty file");
+}
+
+#[test]
+fn unknown_cluster_version_is_refused() {
+    let sim = Sim::new(1);
+    let mut later = encode(established(&sim, 1).expect("a first start"));
+    later[8] = 99;
+    put(&sim, sealed(later));
+    let failed = established(&sim, 1).expect_err("refused");
+    assert!(failed.why.starts_with("the cluster version is 99, but the release"), "{failed:?}");
+    assert!(failed.advice.starts_with("start a newer release"), "{failed:?}");
 }
 
 #[test]

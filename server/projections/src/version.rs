@@ -1,0 +1,217 @@
+//! A version of a projection as the catalog holds it, and its progress in each partition.
+
+use crate::{Projections, definition::Definition};
+use millpond_bson::{Document, Value, ValueRef, doc};
+use millpond_metadata::catalog::{Catalog, Namespace, Topic};
+use millpond_router::{PROJECTION_OPTION as OPTION, Result, Target, options_of};
+use millpond_runtime::Offset;
+
+/// The collection with the [`Progress`] of all projections.
+pub const PROGRESS: &str = "config.projections";
+
+pub(crate) fn progress_namespace() -> Namespace {
+    Namespace::parse(PROGRESS).expect("the name is valid")
+}
+
+/// What the commands on a version change.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Controls {
+    pub(crate) is_paused: bool,
+    /// The records of the quarantine topic with this id are processed again, up to `retry_end`.
+    pub(crate) retry_topic_id: u64,
+    pub(crate) retry_end: u64,
+}
+
+/// One version of a projection.
+#[derive(Debug)]
+pub(crate) struct Version {
+    /// The collection of its results.
+    pub(crate) target: Target,
+    /// The name of the projection, and the number of the version.
+    pub(crate) name: Namespace,
+    pub(crate) number: u32,
+    pub(crate) definition: Definition,
+    /// The id of the source's topic. Another topic of that name is not the source.
+    pub(crate) source_id: u64,
+    pub(crate) controls: Controls,
+}
+
+/// A partition that a version reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Feed {
+    pub(crate) topic_id: u64,
+    pub(crate) partition: u32,
+    /// Whether it is that of the quarantine topic.
+    pub(crate) is_retry: bool,
+}
+
+/// Splits the name of a version's collection into that of its projection, and its number.
+pub(crate) fn split_name(collection: &str) -> Option<(&str, u32)> {
+    let (name, number) = collection.rsplit_once(".v")?;
+    Some((name, number.parse().ok()?))
+}
+
+/// Returns the name of the quarantine topic of the version in this collection.
+pub(crate) fn quarantine_of(collection: &Namespace) -> String {
+    format!("{}.quarantine", collection.topic())
+}
+
+/// Returns the option of a collection. It has no effect on a copy, or after a rename: its joins were
+/// authorized only for this database.
+pub(crate) fn option_of(
+    (namespace, uuid): (&Namespace, [u8; 16]),
+    spec: &Document,
+    source_id: u64,
+    controls: Controls,
+) -> Document {
+    doc! {
+        "uuid": Value::uuid(uuid),
+        "namespace": namespace.as_str(),
+        "definition": spec,
+        "sourceId": source_id as i64,
+        "paused": controls.is_paused,
+        "retryTopicId": controls.retry_topic_id as i64,
+        "retryEnd": controls.retry_end as i64,
+    }
+}
+
+impl Version {
+    /// Returns the version that a topic holds, if any.
+    pub(crate) fn of_topic(topic: &Topic) -> Option<Self> {
+        Self::of(Target::of(topic)?)
+    }
+
+    pub(crate) fn of(target: Target) -> Option<Self> {
+        let (options, namespace) = (options_of(&target.collection), &target.collection.namespace);
+        let option = options.get(OPTION)?.as_document()?;
+        let number_at = |name| option.get(name)?.as_i64().map(|number| number as u64);
+        option.get("uuid")?.as_uuid().filter(|uuid| *uuid == target.collection.uuid)?;
+        option.get("namespace")?.as_str().filter(|name| *name == namespace.as_str())?;
+        let (name, number) = split_name(namespace.collection())?;
+        let spec = option.get("definition")?.as_document()?.to_document();
+        let is_paused = option.get("paused")?.is_truthy();
+        Some(Self {
+            name: Namespace::new(namespace.database(), name).ok()?,
+            number,
+            definition: Definition::parse(namespace.database(), &spec).ok()?,
+            source_id: number_at("sourceId")?,
+            controls: Controls {
+                is_paused,
+                retry_topic_id: number_at("retryTopicId")?,
+                retry_end: number_at("retryEnd")?,
+            },
+            target,
+        })
+    }
+
+    /// The name of the collection of its results.
+    pub(crate) fn namespace(&self) -> &Namespace {
+        &self.target.collection.namespace
+    }
+
+    /// The name of the topic for the records that it cannot process.
+    pub(crate) fn quarantine(&self) -> String {
+        quarantine_of(self.namespace())
+    }
+
+    /// Whether the catalog still has this version, unchanged.
+    pub(crate) fn is_current(&self, catalog: &Catalog) -> bool {
+        let now = catalog.topic_by_id(self.target.topic_id).and_then(|it| it.collection.as_ref());
+        now.is_some_and(|now| now.options == self.target.collection.options)
+    }
+
+    /// Returns the partitions that it reads.
+    pub(crate) fn feeds(&self, catalog: &Catalog) -> Vec<Feed> {
+        let retried = catalog
+            .topic_by_id(self.controls.retry_topic_id)
+            .filter(|_| self.controls.retry_end > 0);
+        let retry = retried.map(|it| Feed { topic_id: it.topic_id, partition: 0, is_retry: true });
+        let count = catalog.topic_by_id(self.source_id).map_or(0, |it| it.partitions.len() as u32);
+        let feed = |partition| Feed { topic_id: self.source_id, partition, is_retry: false };
+        (0..count).map(feed).chain(retry).collect()
+    }
+
+    /// Returns the filter for the progress of all its feeds.
+    pub(crate) fn progress_filter(&self) -> Document {
+        let prefix = self.progress_prefix();
+        doc! {"_id": {"$gt": &prefix, "$lt": format!("{prefix}~")}}
+    }
+
+    /// Returns the `_id` of the progress of a feed.
+    pub(crate) fn progress_id(&self, feed: Feed) -> String {
+        let partition = if feed.is_retry {
+            format!("retry {}", feed.topic_id)
+        } else {
+            feed.partition.to_string()
+        };
+        self.progress_prefix() + &partition
+    }
+
+    fn progress_prefix(&self) -> String {
+        format!("{:032x}/", u128::from_be_bytes(self.target.collection.uuid))
+    }
+}
+
+/// How far a version has come in one partition. It commits together with the results.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Progress {
+    /// The offset of the next record.
+    pub(crate) next: Offset,
+    /// The latest event time so far, in milliseconds since 1970.
+    pub(crate) watermark_ms: Option<i64>,
+    /// Records that were read, and those of them that were quarantined, or dropped as late.
+    pub(crate) records: u64,
+    pub(crate) quarantined: u64,
+    pub(crate) late: u64,
+    /// The end of the partition when the version began. Gaps before it have lost no delete.
+    pub(crate) first_end: Offset,
+    /// Offsets that retention or, in a collection, compaction has deleted before they were read.
+    pub(crate) missed: u64,
+    /// Records per second of the last batch, and when that was committed.
+    pub(crate) rate: u64,
+    pub(crate) updated_ms: i64,
+    /// Why the next batch has failed.
+    pub(crate) error: Option<String>,
+}
+
+impl Progress {
+    pub(crate) fn of(stored: &Document) -> Self {
+        let count = |name| stored.get(name).and_then(ValueRef::as_i64).unwrap_or(0) as u64;
+        let time = |name| stored.get(name).and_then(ValueRef::as_date_time);
+        Self {
+            next: Offset(count("next")),
+            watermark_ms: time("watermark"),
+            records: count("records"),
+            quarantined: count("quarantined"),
+            late: count("late"),
+            first_end: Offset(count("firstEnd")),
+            missed: count("missed"),
+            rate: count("rate"),
+            updated_ms: time("updated").unwrap_or(0),
+            error: stored.get("error").and_then(ValueRef::as_str).map(str::to_owned),
+        }
+    }
+
+    pub(crate) fn to_document(&self, id: &str) -> Document {
+        doc! {
+            "_id": id,
+            "next": self.next.0 as i64,
+            "watermark": self.watermark_ms.map(ValueRef::DateTime),
+            "records": self.records as i64,
+            "quarantined": self.quarantined as i64,
+            "late": self.late as i64,
+            "firstEnd": self.first_end.0 as i64,
+            "missed": self.missed as i64,
+            "rate": self.rate as i64,
+            "updated": ValueRef::DateTime(self.updated_ms),
+            "error": self.error.as_deref(),
+        }
+    }
+}
+
+impl Projections<'_> {
+    /// Returns the stored progress that matches a filter.
+    pub(crate) async fn read_progress(self, filter: Document) -> Result<Vec<Document>> {
+        self.documents.read_stored(&progress_namespace(), filter).await
+    }
+}

@@ -1,0 +1,244 @@
+//! Finds collections in the local catalog, which may be behind the cluster's.
+//!
+//! A collection is reported as missing only after the catalog has caught up. One that is found is
+//! used only under a lease, which lasts for [`LEASE`] from the start of the last catch-up. A drop or
+//! a rename is acknowledged once every node has applied it or has lost its lease.
+
+use super::{Caller, Documents, retry::Retries};
+pub(super) use crate::collection::{options_of, shard_key_of};
+use crate::error::{DocumentError, Result};
+use millpond_bson::Document;
+use millpond_metadata::catalog::{Collection, Holder, Namespace, Topic, is_hidden};
+use millpond_query::Code;
+use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout};
+use millpond_shard::{ReadConcern, ShardId, transaction::write_conflict};
+use std::{rc::Rc, sync::Arc, time::Duration};
+
+/// The name under which the views of a database can be read.
+pub const SYSTEM_VIEWS: &str = "system.views";
+/// The list of the sharded collections, which tools read.
+pub(super) const SHARDED_LIST: &str = "config.collections";
+/// Length of a lease on the catalog. It outlasts a usual election of the catalog's leader.
+pub(super) const LEASE: Duration = Duration::from_secs(2);
+/// Interval between renewals of a lease that is in use.
+const RENEWAL_NS: Nanos = 250_000_000;
+/// Collections listed between yields.
+const LISTED_AT_ONCE: usize = 1024;
+
+/// A collection under the name that it had when it was looked up.
+#[derive(Clone, Debug)]
+pub struct Target {
+    /// The id of its topic, which a rename or a drop ends.
+    pub topic_id: u64,
+    /// Its name and options.
+    pub collection: Arc<Collection>,
+}
+
+/// Whether the documents under a name are computed, so that no shard has them.
+pub(super) fn is_computed(namespace: &Namespace, target: Option<&Target>) -> bool {
+    let is_list = namespace.collection() == SYSTEM_VIEWS || namespace.as_str() == SHARDED_LIST;
+    target.map_or(is_list, Target::is_view)
+}
+
+impl Target {
+    /// Returns the collection of a topic, if it has one.
+    #[must_use]
+    pub fn of(topic: &Topic) -> Option<Self> {
+        Some(Self { topic_id: topic.topic_id, collection: topic.collection.clone()? })
+    }
+
+    /// Returns the address of one of the collection's shards.
+    pub(super) fn shard(&self, number: u32) -> ShardId {
+        ShardId { topic_id: self.topic_id, number }
+    }
+
+    /// Whether the collection has more than one shard.
+    pub(super) fn is_sharded(&self) -> bool {
+        self.collection.shard_count() > 1
+    }
+
+    /// Returns the addresses of all shards, in order. There is at least one.
+    pub(super) fn shards(&self) -> impl ExactSizeIterator<Item = ShardId> + use<> {
+        let topic_id = self.topic_id;
+        (0..self.collection.shard_count()).map(move |number| ShardId { topic_id, number })
+    }
+
+    pub(super) fn is_view(&self) -> bool {
+        options_of(&self.collection).contains_key("viewOn")
+    }
+
+    /// The collation of statements that name none.
+    pub(super) fn collation(&self) -> Option<Document> {
+        Some(options_of(&self.collection).get("collation")?.as_document()?.to_document())
+    }
+}
+
+impl Documents<'_> {
+    /// Returns the collection of this name, if it exists.
+    pub async fn collection(self, namespace: &Namespace) -> Result<Option<Arc<Collection>>> {
+        Ok(self.resolve(namespace).await?.map(|target| target.collection))
+    }
+
+    /// Returns the names of the databases, in order. A database exists while it has a collection.
+    pub async fn databases(self) -> Result<Vec<String>> {
+        self.catch_up().await?;
+        let catalog = self.router.catalog.borrow();
+        let names = catalog.databases().map(|(name, _)| name);
+        Ok(names.filter(|name| !is_hidden(name)).map(str::to_owned).collect())
+    }
+
+    /// Returns the collections of a database.
+    pub async fn collections(self, database: &str) -> Result<Vec<Arc<Collection>>> {
+        Ok(self.resolve_all(database).await?.into_iter().map(|target| target.collection).collect())
+    }
+
+    pub(super) async fn resolve(self, namespace: &Namespace) -> Result<Option<Target>> {
+        let mut found = self.use_lease().then(|| self.lookup(namespace)).flatten();
+        if found.is_none() {
+            self.catch_up().await?;
+            found = self.lookup(namespace);
+        }
+        if let Some(transaction) = &self.caller.transaction {
+            transaction.note_collection(namespace, found.as_ref().map(|it| it.topic_id))?;
+            let (time, latest) = (transaction.snapshot_time(), self.latest_plausible_time());
+            if self.router.catalog.borrow().holder_at(namespace, time.0, latest.0)
+                != Holder::Present
+                || self.router.renames.is_uncertain(namespace, time)
+            {
+                let why = format!("{namespace} was dropped or renamed since the transaction began");
+                return Err(write_conflict(&why).into());
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the collection that a read sees under a name. For a snapshot, that may be one which
+    /// has lost the name since.
+    pub(super) async fn resolve_for(
+        self,
+        namespace: &Namespace,
+        concern: ReadConcern,
+    ) -> Result<Option<Target>> {
+        let present = self.resolve(namespace).await?;
+        let ReadConcern::At(time) = concern else { return Ok(present) };
+        if present.is_none() && self.was_view(namespace, time) {
+            let message = format!("the view {namespace} was dropped after that time");
+            return Err(DocumentError::failed(Code::SNAPSHOT_UNAVAILABLE, message));
+        }
+        if self.router.renames.is_uncertain(namespace, time) {
+            let message = format!("{namespace} was being renamed at that time: read at another");
+            return Err(DocumentError::failed(Code::SNAPSHOT_UNAVAILABLE, message));
+        }
+        match self.router.catalog.borrow().holder_at(
+            namespace,
+            time.0,
+            self.latest_plausible_time().0,
+        ) {
+            Holder::Present => Ok(present),
+            // An empty result would hide that its documents had another name.
+            Holder::Vacant => {
+                let message = format!("{namespace} got its name after that time: read the former");
+                Err(DocumentError::failed(Code::SNAPSHOT_UNAVAILABLE, message))
+            }
+            Holder::Former(topic) => {
+                Ok(Target::of(topic).map(|Target { topic_id, collection }| {
+                    let former =
+                        Collection { namespace: namespace.clone(), ..(*collection).clone() };
+                    Target { topic_id, collection: Arc::new(former) }
+                }))
+            }
+            Holder::Unknown => {
+                let message =
+                    format!("what {namespace} was at that time is purged or no longer known");
+                Err(DocumentError::failed(Code::SNAPSHOT_TOO_OLD, message))
+            }
+        }
+    }
+
+    /// Returns the collections of a database, in the order of their topics.
+    pub async fn resolve_all(self, database: &str) -> Result<Vec<Target>> {
+        self.catch_up().await?;
+        let mut all: Vec<Target> = Vec::new();
+        loop {
+            let after = all.last().map(|last| last.collection.namespace.topic().into_owned());
+            let before = all.len();
+            for (topic, collection) in self
+                .router
+                .catalog
+                .borrow()
+                .collections_of(database, after.as_deref())
+                .take(LISTED_AT_ONCE)
+            {
+                all.push(Target { topic_id: topic.topic_id, collection: Arc::clone(collection) });
+            }
+            if all.len() < before + LISTED_AT_ONCE {
+                return Ok(all);
+            }
+            self.router.rt.yield_if_needed().await;
+        }
+    }
+
+    /// Fails if the collection that had this topic id was dropped or renamed.
+    pub(super) async fn check_exists(self, topic_id: u64) -> Result<()> {
+        self.hold_lease().await?;
+        let exists = self.router.catalog.borrow().topic_by_id(topic_id).is_some();
+        if exists { Ok(()) } else { Err(DocumentError::collection_gone()) }
+    }
+
+    /// Waits until the local catalog has every drop and rename that was acknowledged.
+    pub async fn hold_lease(self) -> Result<()> {
+        if self.use_lease() { Ok(()) } else { self.catch_up().await }
+    }
+
+    /// Looks a collection up in the local catalog, however old that is.
+    pub fn lookup(self, namespace: &Namespace) -> Option<Target> {
+        Target::of(self.router.catalog.borrow().collection(namespace)?)
+    }
+
+    /// Waits until the local catalog has every change that was acknowledged before the call.
+    pub async fn catch_up(self) -> Result<()> {
+        if self.is_single_node() {
+            return Ok(());
+        }
+        self.until_deadline(async {
+            let mut retries = Retries::default();
+            while let Err(why) = self.renew_lease().await {
+                let why = format!("the cluster's metadata is unavailable: {why}");
+                let error = DocumentError::Unavailable { why, maybe_applied: false };
+                retries.pause(self.router, error).await?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    fn is_single_node(self) -> bool {
+        self.cluster().is_alone() && !self.cluster().is_catching_up()
+    }
+
+    /// Returns whether the lease is valid, and renews it in the background from time to time.
+    fn use_lease(self) -> bool {
+        if self.is_single_node() {
+            return true;
+        }
+        let (router, now) = (self.router, self.router.rt.mono());
+        let is_valid = now < router.lease_end.get();
+        if is_valid && now >= router.lease_renewal.get() {
+            router.lease_renewal.set(now + RENEWAL_NS);
+            let router = Rc::clone(self.router);
+            self.router.rt.spawn("renew catalog lease", SchedulingClass::Serve, async move {
+                // Once the lease has ended, commands renew it and report the failure.
+                let _ = router.documents(&Caller::default()).renew_lease().await;
+            });
+        }
+        is_valid
+    }
+
+    async fn renew_lease(self) -> Result<(), String> {
+        let end = self.router.rt.mono() + LEASE.as_nanos() as Nanos;
+        let caught_up = timeout(&self.router.rt, LEASE, self.cluster().catch_up()).await;
+        caught_up.map_err(|late| late.to_string())?.map_err(|failure| failure.message)?;
+        self.router.lease_end.update(|known| known.max(end));
+        Ok(())
+    }
+}

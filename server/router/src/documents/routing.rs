@@ -1,0 +1,210 @@
+//! Brings a request to the leader of a shard, and repeats it while that is safe.
+
+use super::{
+    Documents,
+    concurrent::try_join_all,
+    messages::{Call, Control},
+    retry::Retries,
+};
+use crate::{
+    error::{DocumentError, Result},
+    router::Router,
+};
+use millpond_calls::{CallError, Destination};
+use millpond_metadata::catalog::{Hosting, Partition};
+use millpond_runtime::{GroupId, NodeId, Rt};
+use millpond_shard::{
+    CommitTime, Error as ShardError, ErrorKind, Operation, Request, Response, ShardId,
+    proto::{self, DecodeError, Field},
+    transaction::{Command, Membership, Status},
+};
+
+impl Documents<'_> {
+    /// Executes an operation at the leader of a shard. Returns `None` if the collection
+    /// was dropped or renamed before the operation had any effect.
+    ///
+    /// The caller accounts for the memory of the response before its next await.
+    pub async fn at_shard(self, id: ShardId, operation: &Operation) -> Result<Option<Response>> {
+        self.until_deadline(self.attempt_until_served(id, operation)).await
+    }
+
+    /// Executes an operation with a small response at several shards concurrently, and returns the
+    /// responses in their order. Returns `None` if the collection was dropped or renamed.
+    pub(super) async fn at_shards(
+        self,
+        shards: impl IntoIterator<Item = ShardId>,
+        operation: &Operation,
+    ) -> Result<Option<Vec<Response>>> {
+        let calls = shards.into_iter().map(|shard| self.at_shard(shard, operation));
+        Ok(try_join_all(&self.router.rt, calls).await?.into_iter().collect())
+    }
+
+    async fn attempt_until_served(
+        self,
+        id: ShardId,
+        operation: &Operation,
+    ) -> Result<Option<Response>> {
+        let write = if let Operation::Write(write) = operation { Some(write) } else { None };
+        let (mut retries, mut failed, mut hint) = (Retries::default(), Vec::new(), None);
+        while let Some(to) = self.router.with_shard(id, |shard| Destination {
+            node: hint.unwrap_or_else(|| self.likely_leader(shard, &mut failed)),
+            log_dir: shard.log_dir.0,
+        }) {
+            let member = self.membership(id, operation)?;
+            let mut error = match self.attempt(to, id, operation, member.map(|it| it.1)).await {
+                Ok(response) => {
+                    if let (Some((group, _)), Some(transaction), Response::Written(written)) =
+                        (member, &self.caller.transaction, &response)
+                    {
+                        let joined =
+                            written.joined.ok_or_else(DocumentError::unexpected_response)?;
+                        transaction.note_write(group, joined)?;
+                    }
+                    if hint.is_some() || !failed.is_empty() {
+                        self.refresh_leader(id);
+                    }
+                    return Ok(Some(response));
+                }
+                Err(error) => error,
+            };
+            error.maybe_applied &= write.is_some();
+            if error.maybe_applied && write.is_some_and(|write| write.retry_id.is_none()) {
+                return Err(error.into());
+            }
+            if let ErrorKind::Closed(fence) = error.kind {
+                Box::pin(self.reopen_if_abandoned(id.topic_id, fence)).await?;
+            } else {
+                failed.push(to.node);
+            }
+            hint = match error.kind {
+                ErrorKind::NotLeader(leader) => leader.filter(|node| !failed.contains(node)),
+                _ => None,
+            };
+            retries.pause(self.router, error.into()).await?;
+        }
+        if retries.maybe_applied() { Err(DocumentError::collection_gone()) } else { Ok(None) }
+    }
+
+    /// Returns a shard's group and what it needs to know of the caller's transaction, if the
+    /// operation takes part in that.
+    fn membership(
+        self,
+        id: ShardId,
+        operation: &Operation,
+    ) -> Result<Option<(GroupId, Membership)>> {
+        let Some(transaction) = &self.caller.transaction else { return Ok(None) };
+        let is_write = match operation {
+            Operation::Write(_) | Operation::Transaction(_, Command::Join) => true,
+            Operation::Scan(_) | Operation::Plan(_) => false,
+            _ => return Ok(None),
+        };
+        let group = self.router.group_of(id).ok_or_else(DocumentError::collection_gone)?;
+        Ok(Some((group, transaction.membership(self.this_node(), group, is_write)?)))
+    }
+
+    /// Returns the last known leader or, if that has failed, each other replica in turn.
+    fn likely_leader(self, shard: &Partition, failed: &mut Vec<NodeId>) -> NodeId {
+        let known = self.cluster().leader_or_preferred(shard);
+        if !failed.contains(&known) {
+            return known;
+        }
+        let untried = shard.nodes().into_iter().map(NodeId).find(|node| !failed.contains(node));
+        untried.unwrap_or_else(|| {
+            failed.clear();
+            known
+        })
+    }
+
+    /// Corrects the leader cache of a node without a replica, which can miss an election.
+    fn refresh_leader(self, id: ShardId) {
+        let shard = self.router.with_shard(id, Partition::clone);
+        if let Some(shard) =
+            shard.filter(|s| s.hosting_on(self.this_node().0) == Hosting::Elsewhere)
+        {
+            self.cluster().query_leader(&shard);
+        }
+    }
+
+    async fn attempt(
+        self,
+        to: Destination,
+        id: ShardId,
+        operation: &Operation,
+        membership: Option<Membership>,
+    ) -> Result<Response, ShardError> {
+        let left_ms =
+            self.time_left().and_then(|left| u32::try_from(left.div_ceil(1_000_000)).ok());
+        let mut request = Request {
+            operation: operation.clone(),
+            timeout_ms: left_ms.unwrap_or(u32::MAX),
+            cluster_time: self.cluster().cluster_time(),
+            membership,
+        };
+        let is_write = matches!(operation, Operation::Write(_));
+        let response = if is_write && self.cluster().has_foreign_home(id) {
+            self.cluster().write_at_home(id, request).await?
+        } else if to.node == self.this_node() {
+            self.cluster().execute_on_this_node(id, request).await?
+        } else {
+            if let Operation::Changes(read) = &mut request.operation {
+                // A waiting call would hold memory that the other node needs for reads.
+                read.wait_ms = 0;
+            }
+            let called = self.call::<Result<_, ShardError>>(to, Call::Shard(id, request)).await;
+            called.map_err(|error| unavailable(&error, error.was_sent))??
+        };
+        self.cluster().observe_cluster_time(match &response {
+            Response::Written(written) => written.time,
+            Response::Scanned(page) => page.time,
+            Response::Stats(_, time) => *time,
+            Response::Planned(plan) => plan.time,
+            Response::Indexes(list) => list.time,
+            Response::Changes(page) => page.closed,
+            Response::Transaction(Status::Prepared(time, _) | Status::Committed(time)) => *time,
+            Response::Transaction(_) | Response::Offset(_) => CommitTime::default(),
+        });
+        Ok(response)
+    }
+
+    /// Executes a request on any node, once.
+    pub(super) async fn control(self, node: NodeId, request: Control) -> Result<bool> {
+        self.until_deadline(async {
+            if node == self.this_node() {
+                return self.execute_control(request).await;
+            }
+            self.call(Destination { node, log_dir: 0 }, Call::Control(request)).await?
+        })
+        .await
+    }
+
+    /// Calls another node. The caller accounts for the response's memory before its next await.
+    pub(super) async fn call<T: Field>(self, to: Destination, call: Call) -> Result<T, CallError> {
+        let body = proto::encode(&call);
+        let class = call.class(body.len());
+        let address = || self.cluster().address_of(to.node, to.log_dir);
+        let response = self.router.links.call(&self.router.rt, to, class, address, body).await?;
+        proto::decode(&response.body).map_err(|error| CallError {
+            node: to.node,
+            why: error.to_string(),
+            was_sent: !matches!(error, DecodeError::Refused(_)),
+        })
+    }
+}
+
+impl Router {
+    /// Returns the group of a shard, or of a partition of a plain topic.
+    #[must_use]
+    pub fn group_of(&self, id: ShardId) -> Option<GroupId> {
+        self.with_shard(id, |shard| shard.group)
+    }
+
+    /// Reads the placement of a shard, or of a partition of a plain topic.
+    fn with_shard<T>(&self, id: ShardId, read: impl FnOnce(&Partition) -> T) -> Option<T> {
+        let catalog = self.catalog.borrow();
+        catalog.topic_by_id(id.topic_id)?.partitions.get(id.number as usize).map(read)
+    }
+}
+
+fn unavailable(why: &dyn std::fmt::Display, maybe_applied: bool) -> ShardError {
+    ShardError { kind: ErrorKind::Unavailable(why.to_string()), maybe_applied }
+}
