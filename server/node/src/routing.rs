@@ -197,10 +197,16 @@ impl Cluster for Core {
 /// Executes a request on this node's replica, on the core that owns it.
 async fn execute(core: Rc<Core>, id: ShardId, request: Request) -> Result<Response, ShardError> {
     let place = |catalog: &Catalog| {
-        let shard = catalog.topic_by_id(id.topic_id)?.partitions.get(id.number as usize)?;
-        Some((core.owner(shard.log_dir), shard.group))
+        let topic = catalog.topic_by_id(id.topic_id).ok_or(ErrorKind::UnknownShard)?;
+        let shard = topic.partitions.get(id.number as usize).ok_or(ErrorKind::UnknownShard)?;
+        match topic.collection.as_ref().zip(request.epoch) {
+            Some((it, epoch)) if !it.shard_map().is_current(id.number, epoch) => {
+                Err(ErrorKind::StaleEpoch)
+            }
+            _ => Ok((core.owner(shard.log_dir), shard.group)),
+        }
     };
-    let (owner, group) = place(&core.catalog.borrow()).ok_or(ErrorKind::UnknownShard)?;
+    let (owner, group) = place(&core.catalog.borrow())?;
     if owner == core.id() {
         return core.execute_on_shard(group, request).await;
     }

@@ -69,7 +69,7 @@ impl Core {
             let cluster_time = self.cluster_time();
             self.execute_on_shard(
                 group,
-                Request { operation, timeout_ms, cluster_time, membership: None },
+                Request { operation, timeout_ms, cluster_time, membership: None, epoch: None },
             )
         };
         let listed = execute(Operation::Indexes(IndexCommand::List), EXPIRE_MS_MAX).await?;

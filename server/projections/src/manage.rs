@@ -17,7 +17,7 @@ use millpond_router::{
     concurrent::try_join_all, options_of,
 };
 use millpond_runtime::{Offset, Rt};
-use millpond_shard::{Action, Modify, Operation, Response, ShardId, Write};
+use millpond_shard::{Action, Modify, ShardId, Write, call::StableOffset};
 use millpond_wire::messages::{DeleteTopic, Done, Kind};
 use std::time::Duration;
 
@@ -252,15 +252,8 @@ impl Projections<'_> {
     }
 
     async fn end_of(self, topic_id: u64, number: u32) -> Result<Offset> {
-        match self
-            .documents
-            .at_shard(ShardId { topic_id, number }, &Operation::StableOffset)
-            .await?
-        {
-            Some(Response::Offset(end)) => Ok(end),
-            Some(_) => Err(DocumentError::unexpected_response()),
-            None => Ok(Offset(0)),
-        }
+        let end = self.documents.at_shard(ShardId { topic_id, number }, &StableOffset).await?;
+        Ok(end.unwrap_or(Offset(0)))
     }
 
     /// Returns the progress of each of these feeds.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 const ID_OVERHEAD_BYTES: usize = 48;
 
 /// A set of keys of `_id`.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct SeenIds {
     ids: BTreeSet<Box<[u8]>>,
     bytes: usize,

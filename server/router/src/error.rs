@@ -3,7 +3,7 @@
 use millpond_calls::CallError;
 use millpond_metadata::catalog::{CatalogError, Namespace};
 use millpond_query::{Code, Error as QueryError};
-use millpond_shard::ErrorKind;
+use millpond_shard::{ErrorKind, Malformed};
 use millpond_wire::messages::{Code as NativeCode, Failure};
 
 /// The result of a command on documents.
@@ -69,12 +69,6 @@ impl DocumentError {
         QueryError::unsupported("sharding a collection that has documents").into()
     }
 
-    /// A shard has responded to another kind of request.
-    #[must_use]
-    pub fn unexpected_response() -> Self {
-        Self::failed(Code::INTERNAL_ERROR, "the shard's response does not fit the request")
-    }
-
     /// Adds whether an earlier attempt or part of the command may have taken effect.
     #[must_use]
     pub fn or_applied(mut self, earlier: bool) -> Self {
@@ -120,6 +114,12 @@ impl From<millpond_shard::Error> for DocumentError {
             ErrorKind::TimedOut => Self::TimedOut,
             kind => Self::Unavailable { why: kind.to_string(), maybe_applied: error.maybe_applied },
         }
+    }
+}
+
+impl From<Malformed> for DocumentError {
+    fn from(error: Malformed) -> Self {
+        Self::failed(Code::INTERNAL_ERROR, format!("a shard has sent a {error}"))
     }
 }
 

@@ -10,6 +10,7 @@
 //! - [`renames`], [`deleted_topics`]: recent changes of names
 //! - [`collection`]: the options in the catalog; [`error`]: why a command fails
 
+mod address;
 mod collection;
 mod cursors;
 mod deleted_topics;

@@ -1,7 +1,7 @@
-//! The shard key: which shard has a document, and which shards can match a filter.
+//! The shard key: the hash of a document, and the hashes that can match a filter.
 //!
 //! ```text
-//!   shard = XXH3-64(key::encode(value of the hashed field)) * shards / 2^64
+//!   hash = XXH3-64(key::encode(value of the hashed field))
 //! ```
 //!
 //! Equal values have equal keys, so 1 and 1.0 are on the same shard. A missing value counts as
@@ -12,7 +12,7 @@ use millpond_query::{
     Code, Context, Error, Filter, Path, Result,
     filter::{Comparison, Node, Predicate},
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::RangeInclusive};
 use xxhash_rust::xxh3::xxh3_64;
 
 const FIELDS_MAX: usize = 32;
@@ -76,36 +76,27 @@ impl ShardKey {
         self.fields.iter().map(|path| value_at(path, document)).collect()
     }
 
-    /// Returns which of `shards` shards stores a document.
-    pub fn shard_of(&self, document: &Document, shards: u32) -> Result<u32> {
-        Ok(shard_of_value(self.values(document)?[self.hashed], shards))
+    /// Returns the hash by which the shard map places a document.
+    pub fn hash_of(&self, document: &Document) -> Result<u64> {
+        Ok(hash(self.values(document)?[self.hashed]))
     }
 
-    /// Returns the shards that can have a match, in order. There is at least one.
+    /// Returns the hashes that a match can have; `None` for all.
     #[must_use]
-    pub fn shards_for(&self, filter: &Filter, context: &Context, shards: u32) -> Vec<u32> {
-        let mut search = Search {
-            path: &self.fields[self.hashed],
-            context,
-            shards,
-            bytes_left: HASHED_BYTES_MAX,
-        };
-        match search.of_node(filter.root()) {
-            None => (0..shards).collect(),
-            Some(some) if some.is_empty() => vec![0],
-            Some(some) => some.into_iter().collect(),
-        }
+    pub fn hashes_for(&self, filter: &Filter, context: &Context) -> Option<BTreeSet<u64>> {
+        let path = &self.fields[self.hashed];
+        Search { path, context, bytes_left: HASHED_BYTES_MAX }.of_node(filter.root())
     }
 
-    /// Returns the shard of an upsert. Fails unless its filter gives each field one value.
-    pub fn shard_of_upsert(&self, filter: &Filter, context: &Context, shards: u32) -> Result<u32> {
+    /// Returns the hash of an upsert. Fails unless its filter gives each field one value.
+    pub fn hash_of_upsert(&self, filter: &Filter, context: &Context) -> Result<u64> {
         let value = self.equalities(filter)?[self.hashed];
         check_value(&self.fields[self.hashed], value)?;
         if depends_on_collation(value, context) {
             let message = "an upsert with text in the shard key needs the simple collation";
             return Err(Error::new(Code::SHARD_KEY_NOT_FOUND, message));
         }
-        Ok(shard_of_value(value, shards))
+        Ok(hash(value))
     }
 
     /// Fails unless an update keeps the shard key.
@@ -146,22 +137,24 @@ impl ShardKey {
 /// Returns a new `_id` that belongs to the shard which `statement` selects, whatever the time and
 /// the random number are. So all attempts of an insert meet at the shard that remembers them.
 #[must_use]
-pub fn id_for(statement: &[u8], shards: u32, seconds: u32, random: u64) -> Option<ObjectId> {
-    /// Candidates for each shard. All of them miss with a probability of e^-64.
-    const TRIES: u64 = 64;
-    let wanted = shard_of_hash(xxh3_64(statement), shards);
-    (0..TRIES * u64::from(shards))
+pub fn id_for(
+    statement: &[u8],
+    range_of: impl FnOnce(u64) -> RangeInclusive<u64>,
+    seconds: u32,
+    random: u64,
+) -> Option<ObjectId> {
+    /// Candidates that are expected in the range. All miss it with a probability of e^-64.
+    const HITS: u64 = 64;
+    const TRIES_MAX: u64 = 1 << 20;
+    let wanted = range_of(xxh3_64(statement));
+    let ranges = u64::MAX / (wanted.end() - wanted.start()).max(1);
+    (0..HITS.saturating_mul(ranges).min(TRIES_MAX))
         .map(|step| ObjectId::new(seconds, random.wrapping_add(step)))
-        .find(|id| shard_of_value(ValueRef::ObjectId(*id), shards) == wanted)
+        .find(|id| wanted.contains(&hash(ValueRef::ObjectId(*id))))
 }
 
-fn shard_of_value(value: ValueRef<'_>, shards: u32) -> u32 {
-    let value = if value.is_nullish() { ValueRef::Null } else { value };
-    shard_of_hash(xxh3_64(&key::encode(value)), shards)
-}
-
-fn shard_of_hash(hash: u64, shards: u32) -> u32 {
-    ((u128::from(hash) * u128::from(shards)) >> 64) as u32
+fn hash(value: ValueRef<'_>) -> u64 {
+    xxh3_64(&key::encode(if value.is_nullish() { ValueRef::Null } else { value }))
 }
 
 fn value_at<'a>(path: &Path, document: &'a Document) -> Result<ValueRef<'a>> {
@@ -195,16 +188,15 @@ fn depends_on_collation(value: ValueRef<'_>, context: &Context) -> bool {
         && matches!(value.kind(), String | Symbol | Document | CodeWithScope)
 }
 
-/// Derives shards from the conditions on the hashed field. `None` stands for all shards.
+/// Derives hashes from the conditions on the hashed field. `None` stands for all.
 struct Search<'a> {
     path: &'a Path,
     context: &'a Context,
-    shards: u32,
     bytes_left: usize,
 }
 
 impl Search<'_> {
-    fn of_node(&mut self, node: &Node) -> Option<BTreeSet<u32>> {
+    fn of_node(&mut self, node: &Node) -> Option<BTreeSet<u64>> {
         match node {
             Node::And(nodes) => {
                 nodes.iter().filter_map(|node| self.of_node(node)).reduce(|a, b| &a & &b)
@@ -226,9 +218,9 @@ impl Search<'_> {
         }
     }
 
-    fn of_value(&mut self, value: ValueRef<'_>) -> Option<u32> {
+    fn of_value(&mut self, value: ValueRef<'_>) -> Option<u64> {
         self.bytes_left = self.bytes_left.checked_sub(value.byte_len() + VALUE_OVERHEAD_BYTES)?;
-        (!depends_on_collation(value, self.context)).then(|| shard_of_value(value, self.shards))
+        (!depends_on_collation(value, self.context)).then(|| hash(value))
     }
 }
 
@@ -243,21 +235,26 @@ mod tests {
     }
 
     fn shard_of(value: impl millpond_bson::Encode) -> u32 {
-        key().shard_of(&doc! { "a": { "b": value } }, 1024).expect("valid")
+        shard(key().hash_of(&doc! { "a": { "b": value } }).expect("valid"))
+    }
+
+    /// Returns which of 1,024 even shards owns a hash.
+    fn shard(hash: u64) -> u32 {
+        (hash >> 54) as u32
     }
 
     #[test]
     fn equal_values_share_a_shard() {
         // The published XXH3 of no bytes is 0x2d06_8005_38d3_94c2.
-        assert_eq!(shard_of_hash(xxh3_64(b""), 256), 0x2d);
+        assert_eq!(xxh3_64(b"") >> 56, 0x2d);
         assert_eq!([shard_of(1_i64), shard_of(1.0)], [shard_of(1); 2]);
-        assert_eq!(key().shard_of(&doc! { "a": 5 }, 1024), Ok(shard_of(ValueRef::Null)));
+        assert_eq!(key().hash_of(&doc! { "a": 5 }).map(shard), Ok(shard_of(ValueRef::Null)));
     }
 
     #[test]
     fn arrays_are_refused() {
         for document in [doc! { "a": [{ "b": 1 }] }, doc! { "a": { "b": [] } }] {
-            let code = key().shard_of(&document, 4).map_err(|error| error.code);
+            let code = key().hash_of(&document).map_err(|error| error.code);
             assert_eq!(code, Err(Code::SHARD_KEY_NOT_FOUND));
         }
     }
@@ -267,7 +264,9 @@ mod tests {
         let collator = Collator::parse(&doc! { "locale": "en", "strength": 1 }).expect("valid");
         let context = Context::default().with_collator(collator);
         let shards = |filter: Document| {
-            key().shards_for(&Filter::parse(&filter, &context).expect("valid"), &context, 1024)
+            let hashes =
+                key().hashes_for(&Filter::parse(&filter, &context).expect("valid"), &context);
+            hashes.map_or(Vec::from_iter(0..1024), |some| some.into_iter().map(shard).collect())
         };
         let both = Vec::from_iter(BTreeSet::from([shard_of(1), shard_of(2)]));
         assert_eq!(shards(doc! { "a.b": 1, "c": 2 }), [shard_of(1)]);
@@ -280,7 +279,8 @@ mod tests {
 
     #[test]
     fn ids_of_one_statement_share_a_shard() {
-        let ids = [(1, 2), (3, 4 << 40)].map(|(time, random)| id_for(b"x", 1024, time, random));
+        let range_of = |hash: u64| hash >> 54 << 54..=hash | u64::MAX >> 10;
+        let ids = [(1, 2), (3, 4 << 40)].map(|(time, random)| id_for(b"x", range_of, time, random));
         assert_ne!(ids[0], ids[1]);
         assert_eq!(shard_of(ids[0].expect("found")), shard_of(ids[1].expect("found")));
     }

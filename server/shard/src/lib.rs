@@ -2,7 +2,7 @@
 //!
 //! The leader decides everything about a change and writes the resulting document to the log.
 //! Applying a record never reads the store, so every replica, and every replay, stores the same
-//! bytes. The `shard` module of `millpond-node` does the I/O around this crate.
+//! bytes. The crate `millpond-shard-engine` does the I/O around this crate.
 //!
 //! ```text
 //!   request -> evaluate -> pending -> record in the log -> entry and session in the store
@@ -10,7 +10,7 @@
 //!
 //! Modules, in reading order:
 //! - [`time`]: commit times and the hybrid clock
-//! - [`request`], [`response`], [`error`]: what a shard executes
+//! - [`request`], [`response`], [`error`]: what a shard executes; [`call`]: the same, typed
 //! - [`proto`], `wire`: the encoding between nodes; [`codec`], `stored`: the encoding on disk
 //! - [`transaction`]: how several shards and topics commit together
 //! - [`record`]: a change in the log; [`fence`]: the record that closes a shard
@@ -31,6 +31,7 @@
 mod ambiguous_paths;
 pub mod authors;
 pub mod ballot;
+pub mod call;
 mod changes;
 pub mod codec;
 pub mod entry;
@@ -59,6 +60,7 @@ pub mod version;
 pub mod view;
 mod wire;
 
+pub use call::ShardCall;
 pub use codec::Wire;
 pub use error::{Error, ErrorKind, Malformed};
 pub use request::{

@@ -15,8 +15,9 @@ use millpond_query::{
     plan::{Hint, Hints},
 };
 use millpond_runtime::Offset;
+use std::ops::Range;
 
-/// The address of a shard.
+/// The identity of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardId {
     /// The id of its collection's topic, which a rename or a drop ends.
@@ -36,6 +37,9 @@ pub struct Request {
     pub cluster_time: CommitTime,
     /// The transaction within which a read or a write executes.
     pub membership: Option<Membership>,
+    /// The epoch of the shard's range of keys in the sender's shard map; `None` if the request does
+    /// not depend on that range.
+    pub epoch: Option<u64>,
 }
 
 /// What a request executes. Each variant has its variant of [`crate::Response`].
@@ -97,11 +101,27 @@ pub struct Write {
     pub retry_id: Option<TransactionId>,
     /// Id of the first statement within the retryable write; the others follow.
     pub first_statement: u32,
+    /// The id of each statement, in increasing order, if other shards have got some in between.
+    pub statement_ids: Vec<u32>,
     /// The options of the collection, if [`crate::rules::select`] finds any to enforce.
     pub rules: Option<Document>,
 }
 
 impl Write {
+    /// Returns the id of the statement at `index`.
+    #[must_use]
+    pub fn id_at(&self, index: usize) -> u32 {
+        let following = || self.first_statement.saturating_add(index as u32);
+        self.statement_ids.get(index).copied().unwrap_or_else(following)
+    }
+
+    /// Returns a range that has the ids of all statements.
+    #[must_use]
+    pub fn ids(&self) -> Range<u32> {
+        let (first, last) = (self.id_at(0), self.statements.len().checked_sub(1));
+        first..last.map_or(first, |last| self.id_at(last).saturating_add(1).max(first))
+    }
+
     /// Whether a filter has `$text`, and so needs the collection's text index to be parsed.
     #[must_use]
     pub fn has_text(&self) -> bool {

@@ -57,10 +57,10 @@ proto_enums! {
 
 proto_structs! {
     ShardId { 1: topic_id, 2: number }
-    Request { 1: timeout_ms, 2: cluster_time, 3: membership, 4: operation }
+    Request { 1: timeout_ms, 2: cluster_time, 3: membership, 4: operation, 5: epoch }
     Write {
         1: ordered, 2: variables, 3: keep_empty_timestamps, 4: retry_id, 5: first_statement,
-        6: rules, 7: statements,
+        6: rules, 7: statements, 8: statement_ids,
     }
     TransactionId { 1: session, 2: number }
     SessionId { 1: uuid, 2: user }
@@ -143,7 +143,7 @@ proto_enums! {
     }
     ErrorKind {
         1 => UnknownShard, 2 => NotLeader(1: node), 3 => Unavailable(1: why), 4 => TimedOut,
-        5 => Failed(1: why), 17 => Closed(1: fence),
+        5 => Failed(1: why), 17 => Closed(1: fence), 18 => StaleEpoch,
     }
 }
 

@@ -42,6 +42,19 @@ pub enum ScanOrder {
     Sorted,
 }
 
+impl ScanOrder {
+    /// Returns the merge of several shards that keeps this order.
+    #[must_use]
+    pub fn merge(self, scan: &ScanPlan, context: &Context) -> MergeOrder {
+        match (self, &scan.sort) {
+            (Self::Natural(direction), _) => MergeOrder::Natural(direction),
+            (Self::Id(direction), _) => MergeOrder::Id(direction),
+            (Self::Sorted, Some(by)) => MergeOrder::Sort(by.clone(), context.fork().into()),
+            (Self::Sorted, None) => MergeOrder::Natural(Direction::Ascending),
+        }
+    }
+}
+
 /// The order in which the router merges the documents of several shards.
 #[derive(Clone, Debug)]
 pub enum MergeOrder {
@@ -111,12 +124,7 @@ impl PhysicalPlan {
     /// Returns the plan in which the router runs all stages.
     pub(super) fn at_router(plan: LogicalPlan, layout: Layout, context: &Context) -> Self {
         let LogicalPlan { source, stages, sink, scan, applied, result_fields: _ } = plan;
-        let merge = (layout.shards > 1).then(|| match (layout.order, &scan.sort) {
-            (ScanOrder::Natural(direction), _) => MergeOrder::Natural(direction),
-            (ScanOrder::Id(direction), _) => MergeOrder::Id(direction),
-            (ScanOrder::Sorted, Some(by)) => MergeOrder::Sort(by.clone(), context.fork().into()),
-            (ScanOrder::Sorted, None) => MergeOrder::Natural(Direction::Ascending),
-        });
+        let merge = (layout.shards > 1).then(|| layout.order.merge(&scan, context));
         Self { scan, at_shard: None, merge, at_router: stages, source, sink, applied }
     }
 }

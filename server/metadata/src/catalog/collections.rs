@@ -451,6 +451,10 @@ fn holds(topic: &Topic, namespace: &Namespace) -> bool {
     topic.collection.as_ref().is_some_and(|collection| collection.namespace == *namespace)
 }
 
-fn check_limit(what: &'static str, count: usize, max: usize) -> Result<(), CatalogError> {
+pub(super) fn check_limit(
+    what: &'static str,
+    count: usize,
+    max: usize,
+) -> Result<(), CatalogError> {
     if count > max { Err(CatalogError::Full { what, count, max }) } else { Ok(()) }
 }

@@ -37,6 +37,7 @@ pub mod regions;
 mod replicas;
 mod setting_specs;
 pub mod settings;
+mod shard_map;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -60,6 +61,7 @@ pub use quota_entity::{Quota, QuotaEntity};
 pub use quotas::{CLIENT_ID_BYTES_MAX, QUOTAS_MAX};
 pub use replicas::{Replica, Replicas};
 pub use settings::{DocumentFormat, DocumentSettings, TopicSettings};
+pub use shard_map::{Keys, ShardMap, ShardRange};
 pub use users::CREDENTIALS_MAX;
 pub use version::{ClusterVersion, Release};
 
@@ -78,7 +80,7 @@ use regions::Regions;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
-    sync::Arc,
+    sync::{Arc, LazyLock},
 };
 
 /// The internal topic that holds the catalog.
@@ -182,7 +184,14 @@ impl Collection {
     /// The number of its shards, which are the partitions of its topic.
     #[must_use]
     pub fn shard_count(&self) -> u32 {
-        self.sharding.as_ref().map_or(1, |sharding| sharding.shards)
+        self.sharding.as_ref().map_or(1, Sharding::shards)
+    }
+
+    /// Returns which shard owns which keys.
+    #[must_use]
+    pub fn shard_map(&self) -> &ShardMap {
+        static WHOLE: LazyLock<ShardMap> = LazyLock::new(|| ShardMap::even(1));
+        self.sharding.as_ref().map_or(&WHOLE, |sharding| &sharding.map)
     }
 }
 
@@ -191,8 +200,22 @@ impl Collection {
 pub struct Sharding {
     /// The pattern of the shard key, as a BSON document.
     pub key: Bytes,
+    /// Which shard owns which keys.
+    pub map: ShardMap,
+}
+
+impl Sharding {
+    /// Divides the keys evenly; `None` unless there are 1 to [`SHARDS_MAX`] shards.
+    #[must_use]
+    pub fn even(key: Bytes, shards: u32) -> Option<Self> {
+        (1..=SHARDS_MAX).contains(&shards).then(|| Self { key, map: ShardMap::even(shards) })
+    }
+
     /// The number of shards; at least 1.
-    pub shards: u32,
+    #[must_use]
+    pub fn shards(&self) -> u32 {
+        self.map.ranges().len() as u32
+    }
 }
 
 impl Topic {

@@ -615,7 +615,7 @@ fn parse_topic(key: &[u8], name: &str, value: &[u8]) -> Result<Topic, BadRecord>
 
 fn read_collection(topic: &str, value: &CollectionValue, shards: u32) -> Option<Collection> {
     let sharding = match &value.shard_key {
-        Some(key) => Some(Sharding { key: of_hex(key)?.into(), shards }),
+        Some(key) => Some(Sharding::even(of_hex(key)?.into(), shards)?),
         None => None,
     };
     Some(Collection {

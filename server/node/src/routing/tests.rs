@@ -198,8 +198,13 @@ fn long_reads_leave_the_core() {
             ShardId { topic_id: docs.lookup(&orders()).expect("it exists").topic_id, number: 0 };
         // The router would keep a filter that can fail.
         let cluster_time = docs.core.cluster_time();
-        let request =
-            Request { operation: scan, timeout_ms: u32::MAX, cluster_time, membership: None };
+        let request = Request {
+            operation: scan,
+            timeout_ms: u32::MAX,
+            cluster_time,
+            membership: None,
+            epoch: None,
+        };
         let scanned = async { Ok(super::execute(Rc::clone(docs.core), shard, request).await?) };
         let page = off_core(docs, scanned).await;
         assert!(matches!(page, Response::Scanned(page) if page.documents.len() == 1));

@@ -50,6 +50,7 @@ impl Shard {
             timeout_ms: 30_000,
             cluster_time: CommitTime(u64::MAX),
             membership: None,
+            epoch: None,
         };
         self.core.execute_on_shard(self.group, request).await
     }

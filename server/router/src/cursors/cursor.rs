@@ -1,12 +1,12 @@
 //! A query in progress: its input, its pipeline, and the memory of both.
 
 use super::{position::Position, scatter::Scatter, spill::SpillFile, stream::Stream};
-use crate::transactions::Transaction;
+use crate::{address::Address, transactions::Transaction};
 use millpond_bson::Document;
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{
     Effort, Error, Pipeline,
-    pipeline::{PlanCounts, Step, Work},
+    pipeline::{MergeOrder, PlanCounts, Step, Work},
     request::{Request, Requester, Response},
 };
 use millpond_resources::{Activity, Charge, bytes_of, evaluator::Evaluator};
@@ -98,6 +98,8 @@ pub(crate) struct Cursor {
     pub(crate) spill_file: Option<SpillFile>,
     /// Whether a `getMore` at the end of a capped collection or a change stream waits for more.
     pub(crate) awaits_data: bool,
+    /// How the parts of its only shard would be merged, if the query relies on the order of the scan.
+    pub(crate) order: Option<Box<MergeOrder>>,
     /// `None` if the input is the result.
     pipeline: Option<Box<Pipeline>>,
     /// Memory of the pipeline that it does not report itself.
@@ -125,6 +127,7 @@ impl Cursor {
             subqueries: BTreeMap::new(),
             spill_file: None,
             awaits_data: false,
+            order: None,
             pipeline: None,
             parsed_bytes: 0,
             ready: VecDeque::new(),
@@ -356,6 +359,20 @@ impl Cursor {
                 None => self.ready.push_back(document),
             }
         }
+    }
+
+    /// Continues the scan of one shard at its parts.
+    pub(crate) fn split(&mut self, parts: Vec<Address>) {
+        self.input = match std::mem::replace(&mut self.input, Input::Nothing) {
+            Input::Shard(position) => {
+                let natural = MergeOrder::Natural(position.direction());
+                let mut scatter = Scatter::new(vec![position]);
+                scatter.set_order(self.order.take().map_or(natural, |order| *order));
+                scatter.split(0, parts);
+                Input::Shards(Box::new(scatter))
+            }
+            other => other,
+        };
     }
 
     /// Makes a result the next one again.

@@ -1,5 +1,6 @@
 //! How far the scan of a shard has come, and the request for its next page.
 
+use crate::address::Address;
 use bytes::Bytes;
 use millpond_bson::{
     Document,
@@ -13,7 +14,7 @@ use millpond_query::{
     plan::{Access, Leg},
 };
 use millpond_resources::SeenIds;
-use millpond_shard::{CommitTime, Order, ReadConcern, Scan, Scanned, ShardId};
+use millpond_shard::{CommitTime, Order, ReadConcern, Scan, Scanned};
 use std::sync::Arc;
 
 /// A page ends with the document that reaches this size.
@@ -25,10 +26,10 @@ pub(super) const PAGE_RANGES_MAX: usize = 256;
 const COPIED_BYTES_MAX: usize = 32 << 10;
 
 /// The position of a scan.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Position {
     pub(crate) collection: Arc<Collection>,
-    pub(crate) shard: ShardId,
+    pub(crate) address: Address,
     /// The stages that the shard runs ahead of the pipeline, and the results of each so far.
     stages: Option<ShardStages>,
     stage_counts: Vec<u64>,
@@ -54,7 +55,7 @@ impl Position {
     /// The start of a scan of `ranges`, which are ascending and disjoint.
     pub(crate) fn new(
         collection: Arc<Collection>,
-        shard: ShardId,
+        address: Address,
         mut ranges: Vec<KeyRange>,
         direction: Direction,
         concern: ReadConcern,
@@ -66,7 +67,7 @@ impl Position {
         let (resume_after, time, examined) = (None, None, 0);
         Self {
             collection,
-            shard,
+            address,
             stages: None,
             stage_counts: Vec::new(),
             ranges,
@@ -138,7 +139,7 @@ impl Position {
 
     /// Returns the same scan by `_id` of another shard. Many ranges are joined, because each copy
     /// would hold them all: the query still applies its filter.
-    pub(crate) fn at(&self, shard: ShardId, concern: ReadConcern) -> Self {
+    pub(crate) fn at(&self, address: Address, concern: ReadConcern) -> Self {
         let ranges = match &self.ranges[..] {
             [a, .., b] if self.ranges_bytes > COPIED_BYTES_MAX => vec![KeyRange {
                 start: a.start.clone().min(b.start.clone()),
@@ -147,7 +148,16 @@ impl Position {
             all if self.direction == Direction::Ascending => all.iter().rev().cloned().collect(),
             all => all.to_vec(),
         };
-        Self::new(Arc::clone(&self.collection), shard, ranges, self.direction, concern)
+        Self::new(Arc::clone(&self.collection), address, ranges, self.direction, concern)
+    }
+
+    /// Ends this scan, and returns the rest of it at each part of its shard. The parts have the same
+    /// keys and index entries, so all continue behind the same key.
+    pub(super) fn split(&mut self, parts: Vec<Address>) -> Vec<Self> {
+        let stage_counts = vec![0; self.stage_counts.len()];
+        let rest = Self { stage_counts, examined: 0, keys: 0, ..self.clone() };
+        (self.ranges, self.ranges_bytes, self.later, self.seen) = (Vec::new(), 0, Vec::new(), None);
+        parts.into_iter().map(|address| Self { address, ..rest.clone() }).collect()
     }
 
     /// Makes the shard pass each page of a scan that has not begun through `stages`.

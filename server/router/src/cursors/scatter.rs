@@ -4,6 +4,7 @@
 //! is next, but only while every unfinished shard has one in its buffer.
 
 use super::position::Position;
+use crate::address::Address;
 use millpond_bson::{Document, key::Direction};
 use millpond_query::pipeline::MergeOrder;
 use millpond_shard::{CommitTime, Scan, Scanned, entry::detach_inline};
@@ -33,6 +34,12 @@ struct Stream {
     page_documents: usize,
 }
 
+impl From<Position> for Stream {
+    fn from(position: Position) -> Self {
+        Self { position, buffer: VecDeque::new(), page_documents: 0 }
+    }
+}
+
 /// The position of a scan of several shards.
 #[derive(Debug)]
 pub(crate) struct Scatter {
@@ -49,8 +56,7 @@ impl Scatter {
     /// The start of the scans at `positions`, of which there is at least one.
     pub(crate) fn new(positions: Vec<Position>) -> Self {
         let order = MergeOrder::Natural(Direction::Ascending);
-        let stream = |position| Stream { position, buffer: VecDeque::new(), page_documents: 0 };
-        let streams = positions.into_iter().map(stream).collect();
+        let streams = positions.into_iter().map(Stream::from).collect();
         Self { streams, order, largest_page: 0, buffered_bytes: 0, merged: Vec::new() }
     }
 
@@ -121,6 +127,12 @@ impl Scatter {
         if self.buffered_bytes > BUFFERS_BYTES_MAX && matches!(self.order, MergeOrder::Natural(_)) {
             self.order = MergeOrder::Any;
         }
+    }
+
+    /// Continues a stream at the parts of its shard. Its buffer is still merged.
+    pub(crate) fn split(&mut self, index: usize, parts: Vec<Address>) {
+        let rest = self.streams[index].position.split(parts);
+        self.streams.extend(rest.into_iter().map(Stream::from));
     }
 
     /// Returns the next page, and the same one until [`Scatter::advance`]. It may be empty.

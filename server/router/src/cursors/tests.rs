@@ -90,7 +90,7 @@ fn many_ranges_are_requested_once_each_at_the_time_of_the_first_page() {
         let (shard, concern) =
             (millpond_shard::ShardId { topic_id: 1, number: 0 }, ReadConcern::Snapshot);
         let mut position =
-            Position::new(Arc::clone(&collection), shard, all.clone(), direction, concern);
+            Position::new(Arc::clone(&collection), shard.into(), all.clone(), direction, concern);
         let mut pages = Vec::new();
         while !position.is_finished() {
             pages.push(position.next_page(1000).ranges);

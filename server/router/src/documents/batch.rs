@@ -7,6 +7,7 @@ use super::{
     watch::{Patience, Round},
 };
 use crate::{
+    address::Routed,
     cursors::{BlockOperation, Cursor, CursorId, Input},
     error::{DocumentError, Result},
 };
@@ -18,7 +19,7 @@ use millpond_query::{
 };
 use millpond_resources::{Activity, MemoryPermit, bytes_of};
 use millpond_runtime::{Nanos, Rt};
-use millpond_shard::{CommitTime, Operation, Response, Scanned};
+use millpond_shard::{CommitTime, Scanned};
 use std::sync::Arc;
 
 /// Bytes that an array adds to an element, at most: its type, and its index as text.
@@ -108,11 +109,16 @@ impl Documents<'_> {
         loop {
             let page = match &mut cursor.input {
                 Input::Shard(position) => {
-                    let scan = Operation::Scan(position.next_page(documents_max));
-                    match self.at_shard(position.shard, &scan).await? {
-                        Some(Response::Scanned(page)) => Some(page),
-                        Some(_) => return Err(DocumentError::unexpected_response()),
-                        None => None,
+                    match self
+                        .at_range(position.address, &position.next_page(documents_max))
+                        .await?
+                    {
+                        Routed::Reply(page) => Some(page),
+                        Routed::Gone => None,
+                        Routed::Split(parts) => {
+                            cursor.split(parts);
+                            continue;
+                        }
                     }
                 }
                 Input::Shards(scatter) => {
@@ -147,8 +153,10 @@ impl Documents<'_> {
             _ if collection.options != old.options || collection.sharding != old.sharding => {
                 return Err(DocumentError::collection_gone());
             }
-            Input::Shard(position) => position.shard.topic_id = topic_id,
-            Input::Shards(all) => all.positions_mut().for_each(|at| at.shard.topic_id = topic_id),
+            Input::Shard(position) => position.address.shard.topic_id = topic_id,
+            Input::Shards(all) => {
+                all.positions_mut().for_each(|at| at.address.shard.topic_id = topic_id)
+            }
             _ => {}
         }
         Ok(())
@@ -360,7 +368,7 @@ impl BatchBuilder<'_> {
         let started = u64::from(subquery.is_some());
         let mut open = match subquery {
             Some(subquery) => self.docs.plan_subquery(self.cursor, subquery).await?,
-            None => open.ok_or_else(DocumentError::unexpected_response)?,
+            None => open.ok_or_else(|| Error::new(Code::INTERNAL_ERROR, "no subquery is open"))?,
         };
         let limits = Limits { id: self.limits.id, ..Limits::INTERNAL };
         let before = open.cursor.work();

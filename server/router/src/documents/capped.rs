@@ -141,7 +141,7 @@ impl Documents<'_> {
         }
         copy().await?;
         // A snapshot up to this time reads the old collection, and a later one the whole copy.
-        let time = closing.time.max(self.common_time(&[staging.target.shard(0)]).await?);
+        let time = closing.time.max(self.common_time(staging.target.shards()).await?);
         self.pass(time).await;
         self.change(plan(&closing.all, time)).await?;
         if self.still_has_name(&staging.target) {

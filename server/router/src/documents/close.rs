@@ -17,7 +17,7 @@ use crate::{
 };
 use millpond_metadata::catalog::{Closed, Closure, CollectionChange, Topic, is_hidden};
 use millpond_runtime::{Rt, SchedulingClass, rt::timeout};
-use millpond_shard::{CommitTime, Operation, Response, fence::Fence, time::FUTURE_MS_MAX};
+use millpond_shard::{CommitTime, call::Close, fence::Fence, time::FUTURE_MS_MAX};
 use std::{rc::Rc, time::Duration};
 
 /// How long a drop waits for the shards of a collection.
@@ -107,10 +107,10 @@ impl Documents<'_> {
         let shards = Vec::from_iter(target.shards());
         if closed.closure == Closure::Needless {
             let has_documents = demand != Demand::Reachable && !target.is_view();
-            return self.common_time(if has_documents { &shards } else { &[] }).await;
+            return self.common_time(shards.into_iter().filter(|_| has_documents)).await;
         }
         let only_if_empty = demand == Demand::Empty;
-        let close = Operation::Close { generation: closed.generation, only_if_empty };
+        let close = Close { generation: closed.generation, only_if_empty };
         let responses = match demand {
             Demand::All | Demand::Empty => self.at_shards(shards, &close).await?,
             Demand::Reachable => {
@@ -123,16 +123,11 @@ impl Documents<'_> {
                 })?
             }
         };
-        let time_of = |response| match response {
-            Response::Stats(totals, _) if only_if_empty && totals.documents > 0 => {
-                Err(DocumentError::not_empty())
-            }
-            Response::Stats(_, time) => Ok(time),
-            _ => Err(DocumentError::unexpected_response()),
-        };
-        let mut times = responses.into_iter().flatten().map(time_of);
-        let latest =
-            times.try_fold(CommitTime::default(), |latest, time| time.map(|it| it.max(latest)))?;
+        let replies = responses.unwrap_or_default();
+        if only_if_empty && replies.iter().any(|(totals, _)| totals.documents > 0) {
+            return Err(DocumentError::not_empty());
+        }
+        let latest = replies.into_iter().map(|(_, time)| time).max().unwrap_or_default();
         // The times that a wrong clock gave a dropped collection must not pass to its name.
         if demand == Demand::Reachable && latest > self.latest_plausible_time() {
             closed.closure = Closure::Partial;

@@ -18,7 +18,8 @@ use millpond_metadata::catalog::regions::Mode;
 use millpond_query::{Code, Error};
 use millpond_runtime::{GroupId, NodeId, Rt, SchedulingClass, rt::timeout};
 use millpond_shard::{
-    CommitTime, Operation, Response, ShardId, TransactionId,
+    CommitTime, ShardId, TransactionId,
+    call::{ForTransaction, Publish},
     transaction::{
         Command, Decision, Events, Manifest, Outputs, Overdue, Publisher, Status, decide,
         no_such_transaction,
@@ -201,7 +202,7 @@ impl Documents<'_> {
                 .pause(self.router, DocumentError::Unavailable { why, maybe_applied: true })
                 .await?;
         }
-        let append = Operation::Publish(batch);
+        let append = Publish(batch);
         if self.at_shard(partition, &append).await?.is_none() {
             self.catch_up().await?;
             if self.at_shard(partition, &append).await?.is_none() {
@@ -223,7 +224,7 @@ impl Documents<'_> {
         id: TransactionId,
         command: Command,
     ) -> Result<Status> {
-        let operation = Operation::Transaction(id, command);
+        let operation = ForTransaction(id, command);
         loop {
             if self.shard_of(group).is_none() {
                 self.catch_up().await?;
@@ -233,10 +234,8 @@ impl Documents<'_> {
                     "a collection of the transaction was dropped",
                 )));
             };
-            match self.at_shard(shard, &operation).await? {
-                Some(Response::Transaction(status)) => return Ok(status),
-                Some(_) => return Err(DocumentError::unexpected_response()),
-                None => {}
+            if let Some(status) = self.at_shard(shard, &operation).await? {
+                return Ok(status);
             }
         }
     }

@@ -238,7 +238,7 @@ impl Router {
         };
         let docs = self.documents(&caller);
         if let Some(position) = cursor.position() {
-            docs.check_exists(position.shard.topic_id).await?;
+            docs.check_exists(position.address.shard.topic_id).await?;
         }
         let limits = Limits {
             id: Some(id),

@@ -4,29 +4,30 @@
 //! shards at once, an ordered one ends where the shard changes. A statement that concerns several
 //! shards is a round of its own.
 //!
-//! Each shard numbers its statements of a round from the id of the round's first statement. A retry
-//! is divided in the same way, so at each shard a statement has the same id in all attempts, and
-//! the ids increase in the order of execution.
+//! Each statement has the id of its position in the write. So it has the same id in all attempts,
+//! also after a split, and at each shard the ids increase in the order of execution.
 
 use super::{Documents, concurrent::try_join_all, resolve::Target, retry::Retries};
-use crate::error::{DocumentError, Result};
+use crate::{
+    address::{Address, Routed},
+    error::{DocumentError, Result},
+};
 use millpond_bson::{Document, DocumentBuilder, ObjectId};
 use millpond_query::{Code, Context, Error as QueryError};
 use millpond_runtime::Rt;
 use millpond_shard::{
-    Ballot, CommitTime, Modify, Offer, Operation, Outcome, Response, Statement, Step, Wire, Write,
-    Written,
+    Ballot, CommitTime, Malformed, Modify, Offer, Outcome, Statement, Step, Wire, Write, Written,
     key::{ShardKey, id_for},
 };
 use std::{collections::BTreeMap, mem};
 
 /// A statement with the shards that execute it.
 enum Route {
-    One(u32, Statement),
+    One(Address, Statement),
     /// Each of the shards changes all its matches.
-    Each(Vec<u32>, Modify),
+    Each(Vec<Address>, Modify),
     /// One of the shards changes one match.
-    Best(Vec<u32>, Modify),
+    Best(Vec<Address>, Modify),
 }
 
 impl Documents<'_> {
@@ -34,7 +35,7 @@ impl Documents<'_> {
     /// collection was dropped or renamed before the write had any effect.
     pub(super) async fn distribute(
         self,
-        target: &Target,
+        target: Target,
         pattern: Document,
         write: &Write,
     ) -> Result<Option<Written>> {
@@ -44,7 +45,7 @@ impl Documents<'_> {
             .context(write, router.cluster().record_ms(), router.cluster().cluster_time())
             .await?;
         if write.has_text() {
-            context = context.with_search_indexes(Some(self.search_indexes(Some(target)).await?));
+            context = context.with_search_indexes(Some(self.search_indexes(Some(&target)).await?));
         }
         let mut rounds = Rounds {
             docs: self,
@@ -55,11 +56,16 @@ impl Documents<'_> {
             template: Write { statements: Vec::new(), ..write.clone() },
             context,
             round: BTreeMap::new(),
-            written: Written::default(),
+            outcomes: vec![None; write.statements.len()],
+            has_failed: false,
+            time: CommitTime::default(),
             was_served: false,
         };
         match self.until_deadline(rounds.run()).await {
-            Ok(Some(())) => Ok(Some(rounds.written)),
+            Ok(Some(())) => {
+                let outcomes = rounds.outcomes.into_iter().flatten().collect();
+                Ok(Some(Written { outcomes, time: rounds.time, joined: None }))
+            }
             Ok(None) if !rounds.was_served => Ok(None),
             Ok(None) => Err(DocumentError::collection_gone()),
             // Requests to other shards may have been cancelled on their way.
@@ -68,76 +74,131 @@ impl Documents<'_> {
     }
 }
 
-/// A write in progress. Its methods return `None` once the collection is gone.
+/// Why a pass over the statements has ended early.
+enum Halt {
+    /// The collection was dropped or renamed.
+    Gone,
+    /// A shard was split, so the statements without an outcome need new routes.
+    Split,
+    Failed(DocumentError),
+}
+
+impl<E: Into<DocumentError>> From<E> for Halt {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+/// The statements of a round for one shard, with their positions in the write.
+struct Part {
+    to: Address,
+    positions: Vec<usize>,
+    statements: Vec<Statement>,
+}
+
+/// A write in progress.
 struct Rounds<'a> {
     docs: Documents<'a>,
-    target: &'a Target,
+    target: Target,
     key: ShardKey,
     pattern: Document,
     write: &'a Write,
     /// The write without its statements.
     template: Write,
     context: Context,
-    /// For each shard, its statements of the next round with their positions in the write.
-    round: BTreeMap<u32, (Vec<usize>, Vec<Statement>)>,
-    /// The results of the earlier rounds.
-    written: Written,
-    /// Whether a shard has executed a statement.
+    /// The next round, by the numbers of the shards.
+    round: BTreeMap<u32, Part>,
+    /// The result of each statement that was executed.
+    outcomes: Vec<Option<Outcome>>,
+    has_failed: bool,
+    time: CommitTime,
+    /// Whether a shard may have executed a statement.
     was_served: bool,
 }
 
 impl Rounds<'_> {
+    /// Returns `None` if the collection is gone.
     async fn run(&mut self) -> Result<Option<()>> {
+        loop {
+            match self.pass().await {
+                Ok(()) => return Ok(Some(())),
+                Err(Halt::Gone) => return Ok(None),
+                Err(Halt::Failed(error)) => return Err(error),
+                // The shard may have lost the response to an earlier attempt.
+                Err(Halt::Split) => self.was_served |= self.write.retry_id.is_some(),
+            }
+            let catalog = self.docs.router.catalog.borrow();
+            let Some(current) = catalog.topic_by_id(self.target.topic_id).and_then(Target::of)
+            else {
+                return Ok(None);
+            };
+            self.target = current;
+        }
+    }
+
+    /// Executes the statements that have no outcome.
+    async fn pass(&mut self) -> Result<(), Halt> {
         for (position, statement) in self.write.statements.iter().enumerate() {
+            if self.outcomes[position].is_some() {
+                continue;
+            }
             self.docs.router.rt.yield_if_needed().await;
             let route = self.route(position, statement).await;
-            let joins = matches!(&route, Ok(Route::One(shard, _))
-                if !self.write.ordered || self.round.contains_key(shard));
-            if !joins && self.send_round().await?.is_none() {
-                return Ok(None);
+            let joins = matches!(&route, Ok(Route::One(to, _))
+                if !self.write.ordered || self.round.contains_key(&to.shard.number));
+            if !joins {
+                self.send_round().await?;
             }
-            let has_failed = self.written.outcomes.last().is_some_and(|last| last.error.is_some());
-            if self.write.ordered && has_failed {
+            if self.write.ordered && self.has_failed {
                 break;
             }
             let outcome = match route {
-                Ok(Route::One(shard, statement)) => {
-                    let (positions, statements) = self.round.entry(shard).or_default();
-                    positions.push(position);
-                    statements.push(statement);
+                Ok(Route::One(to, statement)) => {
+                    let new = || Part { to, positions: Vec::new(), statements: Vec::new() };
+                    let part = self.round.entry(to.shard.number).or_insert_with(new);
+                    part.positions.push(position);
+                    part.statements.push(statement);
                     continue;
                 }
-                Ok(Route::Each(shards, modify)) => self.change_all(&shards, &modify).await?,
-                Ok(Route::Best(shards, modify)) => self.change_best(&shards, modify).await?,
+                Ok(Route::Each(shards, modify)) => {
+                    self.change_all(shards, position, &modify).await?
+                }
+                Ok(Route::Best(shards, modify)) => {
+                    self.change_best(&shards, position, modify).await?
+                }
                 // A retry might not fail, and would then be divided in another way.
                 Err(error) if error.code == Code::INTERNAL_ERROR => return Err(error.into()),
-                Err(error) => Some(Outcome { error: Some(error.into()), ..Outcome::default() }),
+                Err(error) => Outcome { error: Some(error.into()), ..Outcome::default() },
             };
-            let Some(outcome) = outcome else { return Ok(None) };
-            self.written.outcomes.push(outcome);
+            self.set_outcome(position, outcome);
         }
         self.send_round().await
     }
 
+    fn set_outcome(&mut self, position: usize, outcome: Outcome) {
+        self.has_failed |= outcome.error.is_some();
+        self.outcomes[position] = Some(outcome);
+    }
+
     async fn route(&self, position: usize, statement: &Statement) -> Result<Route, QueryError> {
-        let count = self.target.collection.shard_count();
+        let (target, key) = (&self.target, &self.key);
         let modify = match statement {
             Statement::Insert(document) => {
                 let document = self.with_id(document, position)?;
-                let shard = self.key.shard_of(&document, count)?;
-                return Ok(Route::One(shard, Statement::Insert(document)));
+                let to = target.owner_of(key.hash_of(&document)?);
+                return Ok(Route::One(to, Statement::Insert(document)));
             }
             Statement::Modify(modify) => modify,
         };
         let plan = self.docs.router.evaluator().plan(modify, self.write, &self.context).await?;
         let shards = if plan.upsert {
-            vec![self.key.shard_of_upsert(plan.filter(), plan.context(), count)?]
+            vec![target.owner_of(key.hash_of_upsert(plan.filter(), plan.context())?)]
         } else {
-            self.key.shards_for(plan.filter(), plan.context(), count)
+            target.shards_for(key, plan.filter(), plan.context())
         };
         let modify = Modify { shard_key: Some(self.pattern.clone()), ..Modify::clone(modify) };
         Ok(match shards[..] {
-            [shard] => Route::One(shard, modify.into()),
+            [to] => Route::One(to, modify.into()),
             _ if modify.multi => Route::Each(shards, modify),
             _ => Route::Best(shards, modify),
         })
@@ -153,8 +214,13 @@ impl Rounds<'_> {
         let id = match self.write.retry_id {
             None => Some(ObjectId::new(seconds, random)),
             Some(transaction) => {
-                let statement = [transaction.encode(), self.id_at(position).encode()].concat();
-                id_for(&statement, self.target.collection.shard_count(), seconds, random)
+                let statement =
+                    [transaction.encode(), self.write.id_at(position).encode()].concat();
+                let range_of = |hash| {
+                    let keys = self.target.collection.shard_map().owner_of(hash).keys;
+                    keys.first..=keys.last
+                };
+                id_for(&statement, range_of, seconds, random)
             }
         };
         let id = id.ok_or_else(|| QueryError::new(Code::INTERNAL_ERROR, "no _id was found"))?;
@@ -163,71 +229,93 @@ impl Rounds<'_> {
         Ok(whole.finish())
     }
 
-    fn id_at(&self, position: usize) -> u32 {
-        self.write.first_statement.saturating_add(position as u32)
+    /// Returns the request for some statements of the write.
+    fn request(&self, positions: &[usize], statements: Vec<Statement>) -> Write {
+        let ids =
+            self.write.retry_id.iter().flat_map(|_| positions).map(|at| self.write.id_at(*at));
+        Write { statements, statement_ids: ids.collect(), ..self.template.clone() }
     }
 
-    async fn send_round(&mut self) -> Result<Option<()>> {
-        let (positions, requests): (Vec<_>, Vec<_>) = mem::take(&mut self.round)
-            .into_iter()
-            .map(|(shard, (positions, statements))| (positions, (shard, statements)))
-            .unzip();
-        let Some(responses) = self.execute(requests).await? else { return Ok(None) };
-        let mut outcomes: Vec<(usize, Outcome)> = positions
-            .into_iter()
-            .zip(responses)
-            .flat_map(|(at, all)| at.into_iter().zip(all))
-            .collect();
-        outcomes.sort_unstable_by_key(|(position, _)| *position);
-        self.written.outcomes.extend(outcomes.into_iter().map(|(_, outcome)| outcome));
-        Ok(Some(()))
-    }
-
-    /// Sends the requests of a round concurrently, and returns the outcomes of each.
-    async fn execute(
-        &mut self,
-        requests: impl IntoIterator<Item = (u32, Vec<Statement>)>,
-    ) -> Result<Option<Vec<Vec<Outcome>>>> {
-        let (docs, target, template) = (self.docs, self.target, &self.template);
-        let first_statement = self.id_at(self.written.outcomes.len());
-        let send = async |(shard, statements)| {
-            let part = Operation::Write(Write { statements, first_statement, ..template.clone() });
-            match docs.at_shard(target.shard(shard), &part).await? {
-                Some(Response::Written(written)) => Ok(Some(written)),
-                Some(_) => Err(DocumentError::unexpected_response()),
-                None => Ok(None),
-            }
+    /// Sends the requests of a round concurrently.
+    async fn send_round(&mut self) -> Result<(), Halt> {
+        let round = mem::take(&mut self.round);
+        let send = async |Part { to, positions, statements }| -> Result<_> {
+            let routed = self.docs.at_range(to, &self.request(&positions, statements)).await?;
+            Ok((positions, routed))
         };
-        let responses = try_join_all(&docs.router.rt, requests.into_iter().map(send)).await?;
-        for written in responses.iter().flatten() {
-            self.written.time = self.written.time.max(written.time);
-            self.was_served |= written.outcomes.iter().any(|outcome| outcome.offer.is_none());
+        let mut halt = None;
+        for (positions, routed) in
+            try_join_all(&self.docs.router.rt, round.into_values().map(send)).await?
+        {
+            match routed {
+                Routed::Reply(written) => {
+                    let outcomes = self.accept(written);
+                    positions
+                        .into_iter()
+                        .zip(outcomes)
+                        .for_each(|(at, it)| self.set_outcome(at, it));
+                }
+                Routed::Gone => halt = Some(Halt::Gone),
+                Routed::Split(_) => halt = halt.or(Some(Halt::Split)),
+            }
         }
-        Ok(responses.into_iter().map(|written| Some(written?.outcomes)).collect())
+        halt.map_or(Ok(()), Err)
+    }
+
+    /// Notes the reply of a shard, and returns its outcomes.
+    fn accept(&mut self, written: Written) -> Vec<Outcome> {
+        self.time = self.time.max(written.time);
+        self.was_served |= written.outcomes.iter().any(|outcome| outcome.offer.is_none());
+        written.outcomes
     }
 
     /// Sends one statement to several shards, and returns the outcome of each.
-    async fn broadcast(&mut self, shards: &[u32], modify: &Modify) -> Result<Option<Vec<Outcome>>> {
-        let requests = shards.iter().map(|shard| (*shard, vec![modify.clone().into()]));
-        let responses = self.execute(requests).await.map_err(|e| e.or_applied(modify.multi))?;
-        let Some(responses) = responses else { return Ok(None) };
-        let only = |mut all: Vec<Outcome>| all.pop().ok_or_else(DocumentError::unexpected_response);
-        responses.into_iter().map(only).collect::<Result<_>>().map(Some)
+    async fn broadcast(
+        &mut self,
+        shards: Vec<Address>,
+        position: usize,
+        modify: &Modify,
+    ) -> Result<Vec<(Address, Outcome)>, Halt> {
+        let request = self.request(&[position], vec![modify.clone().into()]);
+        let replies = self
+            .docs
+            .at_parts(shards, &request)
+            .await
+            .map_err(|error| error.or_applied(modify.multi))?;
+        let only = |(from, written)| {
+            Ok((from, self.accept(written).pop().ok_or(Malformed("list of outcomes"))?))
+        };
+        let outcomes = replies.all.into_iter().map(only).collect();
+        if replies.is_gone { Err(Halt::Gone) } else { outcomes }
     }
 
-    async fn change_all(&mut self, shards: &[u32], modify: &Modify) -> Result<Option<Outcome>> {
-        let add = |sum: Outcome, next: Outcome| Outcome {
+    async fn change_all(
+        &mut self,
+        shards: Vec<Address>,
+        position: usize,
+        modify: &Modify,
+    ) -> Result<Outcome, Halt> {
+        let add = |sum: Outcome, (_, next): (Address, Outcome)| Outcome {
             count: sum.count + next.count,
             modified: sum.modified + next.modified,
             error: sum.error.or(next.error),
             ..sum
         };
-        Ok(self.broadcast(shards, modify).await?.and_then(|all| all.into_iter().reduce(add)))
+        Ok(self
+            .broadcast(shards, position, modify)
+            .await?
+            .into_iter()
+            .fold(Outcome::default(), add))
     }
 
     /// Probes the shards, and executes the statement at the one with the best match. Starts again
     /// if another write has taken that match. [`millpond_shard::ballot`] explains retries.
-    async fn change_best(&mut self, shards: &[u32], mut modify: Modify) -> Result<Option<Outcome>> {
+    async fn change_best(
+        &mut self,
+        shards: &[Address],
+        position: usize,
+        mut modify: Modify,
+    ) -> Result<Outcome, Halt> {
         let (router, mut retries) = (self.docs.router, Retries::default());
         let mut outbid_at = CommitTime::default();
         loop {
@@ -235,20 +323,23 @@ impl Rounds<'_> {
             router.cluster().observe_cluster_time(time);
             let ballot = Ballot { time, random: router.rt.rand() };
             modify.step = Some(Step::Probe(ballot));
-            let Some(probed) = self.broadcast(shards, &modify).await? else { return Ok(None) };
-            match choose(shards, probed) {
-                Choice::Finished(outcome) => return Ok(Some(outcome)),
+            match choose(self.broadcast(shards.to_vec(), position, &modify).await?) {
+                Choice::Finished(outcome) => return Ok(outcome),
                 Choice::Outbid(time) => outbid_at = time,
                 Choice::Shard { shard, rank_max, is_passed } => {
                     modify.step = Some(Step::Execute { ballot, rank_max });
-                    let executed = self.broadcast(&[shard], &modify).await?;
-                    let Some(outcome) = executed.and_then(|mut all| all.pop()) else {
-                        return Ok(None);
+                    let request = self.request(&[position], vec![modify.clone().into()]);
+                    let outcome = match self.docs.at_range(shard, &request).await? {
+                        Routed::Reply(written) => {
+                            self.accept(written).pop().ok_or(Malformed("list of outcomes"))?
+                        }
+                        Routed::Gone => return Err(Halt::Gone),
+                        Routed::Split(_) => return Err(Halt::Split),
                     };
                     match outcome.offer.as_deref() {
                         Some(Offer::Outbid(time)) => outbid_at = *time,
                         _ if outcome.count > 0 || outcome.error.is_some() || is_passed => {
-                            return Ok(Some(outcome));
+                            return Ok(outcome);
                         }
                         _ => {}
                     }
@@ -267,26 +358,26 @@ enum Choice {
     Outbid(CommitTime),
     /// `rank_max` is the rank of the best match at any other shard.
     Shard {
-        shard: u32,
+        shard: Address,
         rank_max: Option<bytes::Bytes>,
         is_passed: bool,
     },
 }
 
-fn choose(shards: &[u32], probed: Vec<Outcome>) -> Choice {
+fn choose(probed: Vec<(Address, Outcome)>) -> Choice {
     let (mut matches, mut outbid_at, mut failed) = (Vec::new(), None, None);
-    for (shard, mut outcome) in shards.iter().zip(probed) {
+    for (shard, mut outcome) in probed {
         match outcome.offer.take().map(|offer| *offer) {
             _ if outcome.count > 0 => return Choice::Finished(outcome),
             _ if outcome.error.is_some() => failed = failed.or(Some(outcome)),
             Some(Offer::Outbid(time)) => outbid_at = outbid_at.max(Some(time)),
             Some(Offer::Match { rank, key, is_passed }) => {
-                matches.push((rank, key, *shard, is_passed))
+                matches.push((rank, key, shard, is_passed))
             }
             Some(Offer::Nothing) | None => {}
         }
     }
-    matches.sort_unstable();
+    matches.sort_by(|a, b| (&a.0, &a.1).cmp(&(&b.0, &b.1)));
     let mut matches = matches.into_iter();
     match (failed, outbid_at, matches.next()) {
         (Some(outcome), ..) => Choice::Finished(outcome),

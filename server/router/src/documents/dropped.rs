@@ -18,7 +18,7 @@ use millpond_metadata::catalog::{
 };
 use millpond_query::Code;
 use millpond_runtime::{Rt, SchedulingClass, rt::timeout};
-use millpond_shard::{CommitTime, Operation};
+use millpond_shard::{CommitTime, call::AwaitTransactions};
 use std::{rc::Rc, time::Duration};
 
 /// The pause between two searches for collections to purge.
@@ -131,7 +131,7 @@ impl Documents<'_> {
     pub async fn purge(self, all: &[Dropped], force: bool) -> Result<()> {
         let rt = &self.router.rt;
         let is_unused = async |it: &Dropped| -> Result<bool> {
-            let ended = self.at_shards(it.target.shards(), &Operation::AwaitTransactions);
+            let ended = self.at_shards(it.target.shards(), &AwaitTransactions);
             Ok(matches!(timeout(rt, TRANSACTIONS_END_WITHIN, ended).await, Ok(Ok(_))) || force)
         };
         let mut kept = None;

@@ -117,8 +117,10 @@ impl Documents<'_> {
             Some(target) => target,
             None => self.create_with(&namespace, self.new_uuid(), &Document::new()).await?,
         };
-        let group =
-            self.router.group_of(target.shard(0)).ok_or_else(DocumentError::collection_gone)?;
+        let group = self
+            .router
+            .group_of(target.first_shard().shard)
+            .ok_or_else(DocumentError::collection_gone)?;
         if self.command(group, transaction.id, Command::Join).await? != Status::Done {
             return Err(DocumentError::collection_gone());
         }

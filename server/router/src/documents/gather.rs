@@ -6,8 +6,9 @@ use super::{
     query::{Explained, Query},
 };
 use crate::{
+    address::{Address, Routed},
     cursors::{Input, Position, Scatter},
-    error::{DocumentError, Result},
+    error::Result,
 };
 use millpond_bson::{
     Document,
@@ -16,7 +17,7 @@ use millpond_bson::{
 use millpond_query::pipeline::MergeOrder;
 use millpond_resources::{Activity, Charge, bytes_of, evaluator::Movable};
 use millpond_runtime::Rt;
-use millpond_shard::{CommitTime, Operation, PlanRequest, ReadConcern, Response, Scanned, ShardId};
+use millpond_shard::{CommitTime, PlanRequest, ReadConcern, Scanned, call::Stats};
 use std::cell::Cell;
 
 /// Size of the pages that are read at once. Beyond it they are discarded, and read again later.
@@ -27,58 +28,69 @@ impl Documents<'_> {
     pub(super) async fn spread(
         self,
         query: &mut Query,
-        shards: &[ShardId],
-        request: Option<Box<PlanRequest>>,
+        mut shards: Vec<Address>,
+        mut request: Option<Box<PlanRequest>>,
     ) -> Result<()> {
         let Input::Shard(first) = &query.cursor.input else { return Ok(()) };
         let concern = match query.cursor.concern {
-            ReadConcern::Snapshot => ReadConcern::At(self.common_time(shards).await?),
+            ReadConcern::Snapshot => ReadConcern::At(self.common_time(shards.clone()).await?),
             concern => concern,
         };
-        let mut positions: Vec<_> = shards.iter().map(|id| first.at(*id, concern)).collect();
-        if let Some(mut request) = request {
-            request.concern = concern;
-            self.follow_plans(&mut positions, &Operation::Plan(request), &mut query.plan).await?;
-        }
+        request.iter_mut().for_each(|request| request.concern = concern);
+        let positions = loop {
+            let mut positions: Vec<_> = shards.iter().map(|to| first.at(*to, concern)).collect();
+            let Some(request) = &request else { break positions };
+            let current = self.follow_plans(&mut positions, request, &mut query.plan).await?;
+            if current == shards {
+                break positions;
+            }
+            shards = current;
+        };
         query.cursor.input = Input::Shards(Box::new(Scatter::new(positions)));
         query.cursor.snapshot = self.snapshot_time(concern);
         Ok(())
     }
 
-    /// Makes each position follow the plan of its shard. `explained` gets that of the first.
+    /// Makes each position follow the plan of its shard. `explained` gets that of the first. Returns
+    /// the addresses that have the keys of the positions, which are others after a split.
     async fn follow_plans(
         self,
         positions: &mut [Position],
-        request: &Operation,
+        request: &PlanRequest,
         explained: &mut Explained,
-    ) -> Result<()> {
-        let follow = async |(index, position): (usize, &mut Position)| {
-            let planned = match self.at_shard(position.shard, request).await? {
-                Some(Response::Planned(planned)) => planned,
-                Some(_) => return Err(DocumentError::unexpected_response()),
+    ) -> Result<Vec<Address>> {
+        let follow = async |(index, position): (usize, &mut Position)| -> Result<_> {
+            let (address, mut memory) = (position.address, self.charge());
+            let planned = match self.at_range(address, request).await? {
+                Routed::Reply(planned) => planned,
                 // The first page looks the collection up again.
-                None => return Ok((false, Vec::new(), self.charge())),
+                Routed::Gone => return Ok((false, Vec::new(), vec![address], memory)),
+                Routed::Split(parts) => return Ok((false, Vec::new(), parts, memory)),
             };
-            let (is_sorted, mut memory) = (planned.access.is_sorted, self.charge());
+            let is_sorted = planned.access.is_sorted;
             position.follow(planned.access, planned.time);
             memory.resize(position.memory_bytes(), Activity::Running)?;
-            Ok((is_sorted, if index == 0 { planned.plans } else { Vec::new() }, memory))
+            Ok((
+                is_sorted,
+                if index == 0 { planned.plans } else { Vec::new() },
+                vec![address],
+                memory,
+            ))
         };
-        let all =
+        let mut all =
             try_join_all(&self.router.rt, positions.iter_mut().enumerate().map(follow)).await?;
         explained.sorted_by_scan = all.iter().all(|(is_sorted, ..)| *is_sorted);
-        explained.plans = all.into_iter().flat_map(|(_, plans, _)| plans).collect();
-        Ok(())
+        explained.plans = all.iter_mut().flat_map(|(_, plans, ..)| std::mem::take(plans)).collect();
+        Ok(all.into_iter().flat_map(|(_, _, addresses, _)| addresses).collect())
     }
 
     /// Returns a time that follows every acknowledged write to these shards.
-    pub(super) async fn common_time(self, shards: &[ShardId]) -> Result<CommitTime> {
-        let stats = Operation::Stats(ReadConcern::Linearizable);
-        let responses = self.at_shards(shards.iter().copied(), &stats).await?;
-        let times = responses.into_iter().flatten().filter_map(|response| match response {
-            Response::Stats(_, time) => Some(time),
-            _ => None,
-        });
+    pub(super) async fn common_time(
+        self,
+        shards: impl IntoIterator<Item: Into<Address>>,
+    ) -> Result<CommitTime> {
+        let replies = self.at_shards(shards, &Stats(ReadConcern::Linearizable)).await?;
+        let times = replies.into_iter().flatten().map(|(_, time)| time);
         Ok(times.fold(self.cluster().cluster_time(), CommitTime::max))
     }
 
@@ -100,6 +112,7 @@ impl Documents<'_> {
             match page {
                 Read::Page(page, keys, _memory) => scatter.push(*index, page, keys),
                 Read::Discarded => {}
+                Read::Split(parts) => scatter.split(*index, parts),
                 Read::Gone => return Ok(None),
             }
         }
@@ -117,10 +130,10 @@ impl Documents<'_> {
         round: &Round,
     ) -> Result<Read> {
         let (position, scan) = scatter.next_page(index, documents);
-        let page = match self.at_shard(position.shard, &Operation::Scan(scan)).await? {
-            Some(Response::Scanned(page)) => page,
-            Some(_) => return Err(DocumentError::unexpected_response()),
-            None => return Ok(Read::Gone),
+        let page = match self.at_range(position.address, &scan).await? {
+            Routed::Reply(page) => page,
+            Routed::Gone => return Ok(Read::Gone),
+            Routed::Split(parts) => return Ok(Read::Split(parts)),
         };
         let mut bytes = page.documents.iter().map(bytes_of).sum();
         if !round.accept(bytes) {
@@ -165,6 +178,7 @@ enum Read {
     /// A page with its merge keys and its memory.
     Page(Scanned, Vec<Vec<u8>>, Charge),
     Discarded,
+    Split(Vec<Address>),
     Gone,
 }
 

@@ -7,14 +7,14 @@ use super::{
     Documents,
     resolve::{Target, shard_key_of},
 };
-use crate::error::{DocumentError, Result};
+use crate::{
+    address::Address,
+    error::{DocumentError, Result},
+};
 use millpond_bson::Document;
 use millpond_metadata::catalog::{Collection, Namespace, regions::Mode};
 use millpond_query::{Code, Error, index::Index, plan::IndexFilter};
-use millpond_shard::{
-    Operation, Response, ShardId,
-    indexes::{IndexCommand, IndexStatus},
-};
+use millpond_shard::indexes::{IndexCommand, IndexStatus};
 
 impl Documents<'_> {
     /// Returns the indexes of a collection, without that on `_id`; `None` if it does not exist.
@@ -96,12 +96,8 @@ impl Documents<'_> {
         command: IndexCommand,
     ) -> Result<Vec<IndexFilter>> {
         let Some(target) = self.resolve(namespace).await? else { return Ok(Vec::new()) };
-        let responses = self.at_shards(target.shards(), &Operation::Indexes(command)).await?;
-        match responses.and_then(|all| all.into_iter().next()) {
-            Some(Response::Indexes(list)) => Ok(list.filters),
-            Some(_) => Err(DocumentError::unexpected_response()),
-            None => Ok(Vec::new()),
-        }
+        let lists = self.at_shards(target.shards(), &command).await?;
+        Ok(lists.into_iter().flatten().next().map(|list| list.filters).unwrap_or_default())
     }
 
     /// Returns the specifications of the indexes that are ready, with the vector indexes.
@@ -179,21 +175,17 @@ impl Documents<'_> {
         target: &Target,
         command: IndexCommand,
     ) -> Result<Vec<IndexStatus>> {
-        let lists = self.command_shards([target.shard(0)], command).await?;
+        let lists = self.command_shards([target.first_shard()], command).await?;
         lists.and_then(|mut lists| lists.pop()).ok_or_else(DocumentError::collection_gone)
     }
 
     pub(super) async fn command_shards(
         self,
-        shards: impl IntoIterator<Item = ShardId>,
+        shards: impl IntoIterator<Item = Address>,
         command: IndexCommand,
     ) -> Result<Option<Vec<Vec<IndexStatus>>>> {
-        let list_of = |response| match response {
-            Response::Indexes(list) => Ok(list.indexes),
-            _ => Err(DocumentError::unexpected_response()),
-        };
-        let responses = self.at_shards(shards, &Operation::Indexes(command)).await?;
-        responses.map(|all| all.into_iter().map(list_of).collect()).transpose()
+        let lists = self.at_shards(shards, &command).await?;
+        Ok(lists.map(|all| all.into_iter().map(|list| list.indexes).collect()))
     }
 }
 

@@ -139,7 +139,7 @@ impl Proto for CatalogChange {
     fn put_as(&self, number: u32, out: &mut Vec<u8>) {
         let sent = match self.0.clone() {
             CollectionChange::Create(Collection { namespace, uuid, options, sharding }) => {
-                let sharding = sharding.map(|it| (it.key, it.shards));
+                let sharding = sharding.map(|it| (it.key.clone(), it.shards()));
                 SentChange::Create { namespace: namespace.to_string(), uuid, options, sharding }
             }
             CollectionChange::Drop { all, time, ends_database } => {
@@ -169,7 +169,11 @@ impl Proto for CatalogChange {
         Ok(Self(match SentChange::from_raw(raw)? {
             SentChange::Create { namespace, uuid, options, sharding } => {
                 let namespace = parse(&namespace)?;
-                let sharding = sharding.map(|(key, shards)| Sharding { key, shards });
+                let sharding = sharding
+                    .map(|(key, shards)| {
+                        Sharding::even(key, shards).ok_or(Malformed("number of shards"))
+                    })
+                    .transpose()?;
                 CollectionChange::Create(Collection { namespace, uuid, options, sharding })
             }
             SentChange::Drop { all, time, ends_database } => {

@@ -6,8 +6,9 @@ use super::{
     resolve::{Target, shard_key_of},
 };
 use crate::{
+    address::{Address, Routed},
     cursors::{Input, Position},
-    error::{DocumentError, Result},
+    error::Result,
 };
 use millpond_bson::{Str, key::Direction};
 use millpond_query::{
@@ -15,7 +16,7 @@ use millpond_query::{
     pipeline::{Layout, LogicalPlan, ScanOrder},
     plan::Hint,
 };
-use millpond_shard::{Operation, Order, PlanRequest, Response, ShardId, key::ShardKey};
+use millpond_shard::{Order, PlanRequest, key::ShardKey};
 
 impl Documents<'_> {
     /// Returns a query that reads the input of `plan`, and has no stages yet.
@@ -39,11 +40,11 @@ impl Documents<'_> {
         let natural = query.cursor.position().map_or(Direction::Ascending, Position::direction);
         match (shards.as_deref(), &mut query.cursor.input) {
             (Some(several @ [_, _, ..]), _) => {
-                Box::pin(self.spread(&mut query, several, request)).await?
+                Box::pin(self.spread(&mut query, several.to_vec(), request)).await?
             }
             (only, input) => {
                 if let (Some([only]), Input::Shard(position)) = (only, input) {
-                    position.shard = *only;
+                    position.address = *only;
                 }
                 if let Some(request) = request {
                     Box::pin(self.follow_plan(&mut query, request)).await?;
@@ -65,11 +66,11 @@ impl Documents<'_> {
         let Input::Shard(position) = &mut query.cursor.input else { return Ok(()) };
         let needs_index = request.vector_search.is_some()
             || matches!(request.hints.hint, Some(Hint::Name(_) | Hint::Pattern(_)));
-        let planned = match self.at_shard(position.shard, &Operation::Plan(request)).await? {
-            Some(Response::Planned(planned)) => planned,
-            Some(_) => return Err(DocumentError::unexpected_response()),
+        let planned = match self.at_range(position.address, &*request).await? {
+            Routed::Reply(planned) => planned,
             // The first page looks the collection up again, and reads it without an index.
-            None => return Ok(()),
+            Routed::Gone => return Ok(()),
+            Routed::Split(parts) => return self.spread(query, parts, Some(request)).await,
         };
         (query.plan.sorted_by_scan, query.plan.plans) = (planned.access.is_sorted, planned.plans);
         if needs_index {
@@ -101,11 +102,9 @@ fn plan_request(plan: &LogicalPlan, context: &Context, options: &ReadOptions) ->
 }
 
 /// Returns the shards that can have input for a plan. There is at least one.
-fn shards_for(target: &Target, plan: &LogicalPlan, context: &Context) -> Result<Vec<ShardId>> {
+fn shards_for(target: &Target, plan: &LogicalPlan, context: &Context) -> Result<Vec<Address>> {
     let Some((pattern, filter)) = shard_key_of(&target.collection).zip(plan.scan_filter()) else {
         return Ok(target.shards().collect());
     };
-    let (key, count) = (ShardKey::parse(&pattern)?, target.collection.shard_count());
-    let numbers = key.shards_for(filter, context, count);
-    Ok(numbers.into_iter().map(|number| target.shard(number)).collect())
+    Ok(target.shards_for(&ShardKey::parse(&pattern)?, filter, context))
 }

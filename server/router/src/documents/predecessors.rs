@@ -8,7 +8,7 @@ use super::{Documents, resolve::Target};
 use crate::error::Result;
 use millpond_metadata::catalog::{DROPPED, Departure, Namespace};
 use millpond_runtime::{GroupId, rt::timeout};
-use millpond_shard::{CommitTime, Operation, TransactionId, Write};
+use millpond_shard::{CommitTime, TransactionId, Write, call::CheckUnexecuted};
 use std::time::Duration;
 
 /// How long after a departure, and for how many of one name, retries are recognised. Drivers retry
@@ -30,8 +30,7 @@ impl Documents<'_> {
     ) -> Result<()> {
         let Some(retry_id) = write.retry_id else { return Ok(()) };
         for (departure, group) in self.unasked(name, present, retry_id) {
-            let (first, count) = (write.first_statement, write.statements.len() as u32);
-            let check = Operation::CheckUnexecuted { retry_id, first, count };
+            let check = CheckUnexecuted(retry_id, write);
             while let Some(holder) = self.target_with(group) {
                 let is_dropped = holder.collection.namespace.database() == DROPPED;
                 let asked = Box::pin(self.at_shards(holder.shards(), &check));
@@ -70,7 +69,8 @@ impl Documents<'_> {
         let is_due = |(id, it): &(u64, &Departure)| {
             it.is_exact
                 && asked.get(&(*id, session)).is_none_or(|first| number <= *first)
-                && present.and_then(|it| self.router.group_of(it.shard(0))) != Some(it.group)
+                && present.and_then(|it| self.router.group_of(it.first_shard().shard))
+                    != Some(it.group)
         };
         let recent = catalog.departures_from(name).rev().take(PREDECESSORS_MAX);
         recent.take_while(is_recent).filter(is_due).map(|(id, it)| (id, it.group)).collect()

@@ -18,7 +18,7 @@ use millpond_bson::{
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{
     Code, Collator, Context, Error, Fields, Filter, KeyRange, Pipeline, bind_variables,
-    pipeline::{Find, IdSelection, Layout, LogicalPlan, Outline, Rules, Sink, Source},
+    pipeline::{Find, IdSelection, Layout, LogicalPlan, Outline, Rules, ScanOrder, Sink, Source},
     plan::{self, Hint, Hints},
 };
 use millpond_resources::{Charge, evaluator::LARGE_STATEMENT_BYTES};
@@ -188,7 +188,12 @@ impl Query {
         let mut plan = Rules::ALL.place(plan, layout, &context)?;
         self.outline = options.explains.then(|| Box::new(Outline::of(&plan)));
         match (&mut self.cursor.input, plan.merge.take()) {
-            (Input::Shard(position), _) => position.set_stages(plan.at_shard.take()),
+            (Input::Shard(position), _) => {
+                position.set_stages(plan.at_shard.take());
+                let is_natural = matches!(layout.order, ScanOrder::Natural(_));
+                self.cursor.order =
+                    (!is_natural).then(|| layout.order.merge(&plan.scan, &context).into());
+            }
             (Input::Shards(scatter), Some(order)) => {
                 scatter.positions_mut().for_each(|it| it.set_stages(plan.at_shard.clone()));
                 scatter.set_order(order);
@@ -480,7 +485,7 @@ impl Documents<'_> {
         let access = if target.is_some() { access_to(&ranges) } else { Access::Nothing };
         let plan = Explained { access, sorted_by_scan: order.is_some(), ..Explained::default() };
         let input = target.map_or(Input::Nothing, |target| {
-            let (shard, collection) = (target.shard(0), target.collection);
+            let (shard, collection) = (target.first_shard(), target.collection);
             Input::Shard(Position::new(collection, shard, ranges, direction, options.concern))
         });
         let mut cursor = Box::new(Cursor::new(input, self.charge()));

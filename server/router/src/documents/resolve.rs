@@ -5,13 +5,16 @@
 //! a rename is acknowledged once every node has applied it or has lost its lease.
 
 use super::{Caller, Documents, retry::Retries};
+use crate::address::Address;
 pub(super) use crate::collection::{options_of, shard_key_of};
 use crate::error::{DocumentError, Result};
 use millpond_bson::Document;
 use millpond_metadata::catalog::{Collection, Holder, Namespace, Topic, is_hidden};
 use millpond_query::Code;
+use millpond_query::{Context, Filter};
 use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout};
-use millpond_shard::{ReadConcern, ShardId, transaction::write_conflict};
+use millpond_shard::key::ShardKey;
+use millpond_shard::{ReadConcern, transaction::write_conflict};
 use std::{rc::Rc, sync::Arc, time::Duration};
 
 /// The name under which the views of a database can be read.
@@ -47,9 +50,27 @@ impl Target {
         Some(Self { topic_id: topic.topic_id, collection: topic.collection.clone()? })
     }
 
-    /// Returns the address of one of the collection's shards.
-    pub(super) fn shard(&self, number: u32) -> ShardId {
-        ShardId { topic_id: self.topic_id, number }
+    /// Returns the address of the shard with the lowest keys.
+    pub(super) fn first_shard(&self) -> Address {
+        self.owner_of(0)
+    }
+
+    /// Returns the address of the shard that owns the hash of a shard key.
+    pub(super) fn owner_of(&self, hash: u64) -> Address {
+        Address::new(self.topic_id, self.collection.shard_map().owner_of(hash))
+    }
+
+    /// Returns the addresses of the shards that can have a match, in order. There is at least one.
+    pub(super) fn shards_for(
+        &self,
+        key: &ShardKey,
+        filter: &Filter,
+        context: &Context,
+    ) -> Vec<Address> {
+        let Some(hashes) = key.hashes_for(filter, context) else { return self.shards().collect() };
+        let mut owners = Vec::from_iter(hashes.into_iter().map(|hash| self.owner_of(hash)));
+        owners.dedup();
+        if owners.is_empty() { vec![self.first_shard()] } else { owners }
     }
 
     /// Whether the collection has more than one shard.
@@ -58,9 +79,8 @@ impl Target {
     }
 
     /// Returns the addresses of all shards, in order. There is at least one.
-    pub(super) fn shards(&self) -> impl ExactSizeIterator<Item = ShardId> + use<> {
-        let topic_id = self.topic_id;
-        (0..self.collection.shard_count()).map(move |number| ShardId { topic_id, number })
+    pub(super) fn shards(&self) -> impl ExactSizeIterator<Item = Address> {
+        self.collection.shard_map().ranges().iter().map(|range| Address::new(self.topic_id, *range))
     }
 
     pub(super) fn is_view(&self) -> bool {

@@ -7,74 +7,134 @@ use super::{
     retry::Retries,
 };
 use crate::{
+    address::{Address, Replies, Routed},
     error::{DocumentError, Result},
     router::Router,
 };
 use millpond_calls::{CallError, Destination};
 use millpond_metadata::catalog::{Hosting, Partition};
+use millpond_query::Code;
 use millpond_runtime::{GroupId, NodeId, Rt};
 use millpond_shard::{
-    CommitTime, Error as ShardError, ErrorKind, Operation, Request, Response, ShardId,
+    CommitTime, Error as ShardError, ErrorKind, Malformed, Operation, Request, Response, ShardCall,
+    ShardId,
     proto::{self, DecodeError, Field},
-    transaction::{Command, Membership, Status},
+    transaction::{Command, Membership, Status, write_conflict},
 };
 
 impl Documents<'_> {
-    /// Executes an operation at the leader of a shard. Returns `None` if the collection
-    /// was dropped or renamed before the operation had any effect.
+    /// Executes a call at the leader of a shard or of a partition, whichever keys that owns. Returns
+    /// `None` if the collection was dropped or renamed before the call had any effect.
     ///
-    /// The caller accounts for the memory of the response before its next await.
-    pub async fn at_shard(self, id: ShardId, operation: &Operation) -> Result<Option<Response>> {
-        self.until_deadline(self.attempt_until_served(id, operation)).await
+    /// The caller accounts for the memory of the reply before its next await.
+    pub async fn at_shard<C: ShardCall>(self, id: ShardId, call: &C) -> Result<Option<C::Reply>> {
+        Ok(if let Routed::Reply(reply) = self.at_range(id.into(), call).await? {
+            Some(reply)
+        } else {
+            None
+        })
     }
 
-    /// Executes an operation with a small response at several shards concurrently, and returns the
-    /// responses in their order. Returns `None` if the collection was dropped or renamed.
-    pub(super) async fn at_shards(
+    /// Executes a call at the leader of the shard that owns a range of keys.
+    pub(super) async fn at_range<C: ShardCall>(
         self,
-        shards: impl IntoIterator<Item = ShardId>,
-        operation: &Operation,
-    ) -> Result<Option<Vec<Response>>> {
-        let calls = shards.into_iter().map(|shard| self.at_shard(shard, operation));
-        Ok(try_join_all(&self.router.rt, calls).await?.into_iter().collect())
+        to: Address,
+        call: &C,
+    ) -> Result<Routed<C::Reply>> {
+        let operation = || call.operation();
+        Ok(match self.until_deadline(self.attempt_until_served(to, &operation)).await? {
+            Routed::Reply(response) => Routed::Reply(C::reply(response)?),
+            Routed::Gone => Routed::Gone,
+            Routed::Split(parts) => Routed::Split(parts),
+        })
+    }
+
+    /// Executes a call with a small reply at several shards concurrently, and at the parts of those
+    /// that were split.
+    pub(super) async fn at_parts<C: ShardCall>(
+        self,
+        mut left: Vec<Address>,
+        call: &C,
+    ) -> Result<Replies<C::Reply>> {
+        let (mut all, mut is_gone) = (Vec::new(), false);
+        while !left.is_empty() {
+            let routed =
+                try_join_all(&self.router.rt, left.iter().map(|to| self.at_range(*to, call)))
+                    .await?;
+            for (to, routed) in std::mem::take(&mut left).into_iter().zip(routed) {
+                match routed {
+                    Routed::Reply(reply) => all.push((to, reply)),
+                    Routed::Gone => is_gone = true,
+                    Routed::Split(parts) => left.extend(parts),
+                }
+            }
+        }
+        Ok(Replies { all, is_gone })
+    }
+
+    /// Like [`Self::at_parts`], but returns only the replies; `None` if the collection is gone.
+    pub(super) async fn at_shards<C: ShardCall>(
+        self,
+        shards: impl IntoIterator<Item: Into<Address>>,
+        call: &C,
+    ) -> Result<Option<Vec<C::Reply>>> {
+        let Replies { all, is_gone } =
+            self.at_parts(shards.into_iter().map(Into::into).collect(), call).await?;
+        Ok((!is_gone).then(|| all.into_iter().map(|(_, reply)| reply).collect()))
     }
 
     async fn attempt_until_served(
         self,
-        id: ShardId,
-        operation: &Operation,
-    ) -> Result<Option<Response>> {
-        let write = if let Operation::Write(write) = operation { Some(write) } else { None };
+        address: Address,
+        operation: &dyn Fn() -> Operation,
+    ) -> Result<Routed<Response>> {
+        let id = address.shard;
         let (mut retries, mut failed, mut hint) = (Retries::default(), Vec::new(), None);
         while let Some(to) = self.router.with_shard(id, |shard| Destination {
             node: hint.unwrap_or_else(|| self.likely_leader(shard, &mut failed)),
             log_dir: shard.log_dir.0,
         }) {
-            let member = self.membership(id, operation)?;
-            let mut error = match self.attempt(to, id, operation, member.map(|it| it.1)).await {
+            let operation = operation();
+            let is_retryable = match &operation {
+                Operation::Write(write) => Some(write.retry_id.is_some()),
+                _ => None,
+            };
+            let member = self.membership(id, &operation)?;
+            let mut error = match self.attempt(to, address, operation, member.map(|it| it.1)).await
+            {
                 Ok(response) => {
                     if let (Some((group, _)), Some(transaction), Response::Written(written)) =
                         (member, &self.caller.transaction, &response)
                     {
-                        let joined =
-                            written.joined.ok_or_else(DocumentError::unexpected_response)?;
-                        transaction.note_write(group, joined)?;
+                        transaction.note_write(
+                            group,
+                            written.joined.ok_or(Malformed("write in a transaction"))?,
+                        )?;
                     }
                     if hint.is_some() || !failed.is_empty() {
                         self.refresh_leader(id);
                     }
-                    return Ok(Some(response));
+                    return Ok(Routed::Reply(response));
                 }
                 Err(error) => error,
             };
-            error.maybe_applied &= write.is_some();
-            if error.maybe_applied && write.is_some_and(|write| write.retry_id.is_none()) {
+            error.maybe_applied &= is_retryable.is_some();
+            if error.maybe_applied && is_retryable == Some(false) {
                 return Err(error.into());
             }
-            if let ErrorKind::Closed(fence) = error.kind {
-                Box::pin(self.reopen_if_abandoned(id.topic_id, fence)).await?;
-            } else {
-                failed.push(to.node);
+            match error.kind {
+                ErrorKind::Closed(fence) => {
+                    Box::pin(self.reopen_if_abandoned(id.topic_id, fence)).await?
+                }
+                ErrorKind::StaleEpoch => {
+                    let resolved = Box::pin(self.resolve_again(address)).await;
+                    if let Some(parts) =
+                        resolved.map_err(|it| it.or_applied(retries.maybe_applied()))?
+                    {
+                        return Ok(Routed::Split(parts));
+                    }
+                }
+                _ => failed.push(to.node),
             }
             hint = match error.kind {
                 ErrorKind::NotLeader(leader) => leader.filter(|node| !failed.contains(node)),
@@ -82,7 +142,34 @@ impl Documents<'_> {
             };
             retries.pause(self.router, error.into()).await?;
         }
-        if retries.maybe_applied() { Err(DocumentError::collection_gone()) } else { Ok(None) }
+        if retries.maybe_applied() {
+            Err(DocumentError::collection_gone())
+        } else {
+            Ok(Routed::Gone)
+        }
+    }
+
+    /// Returns the shards that now have the keys of a refused request; `None` if it is the shard's
+    /// catalog that is behind, or if the collection is gone.
+    async fn resolve_again(self, address: Address) -> Result<Option<Vec<Address>>> {
+        self.catch_up().await?;
+        let catalog = self.router.catalog.borrow();
+        let collection =
+            catalog.topic_by_id(address.shard.topic_id).and_then(|it| it.collection.as_ref());
+        let Some(map) = collection.map(|it| it.shard_map()).filter(|map| !address.is_current(map))
+        else {
+            return Ok(None);
+        };
+        if self.caller.transaction.is_some() {
+            return Err(write_conflict("a shard was split during the transaction").into());
+        }
+        let merged = || {
+            DocumentError::failed(
+                Code::QUERY_PLAN_KILLED,
+                "the shards of the collection were merged",
+            )
+        };
+        address.parts(map).map(Some).ok_or_else(merged)
     }
 
     /// Returns a shard's group and what it needs to know of the caller's transaction, if the
@@ -128,19 +215,20 @@ impl Documents<'_> {
     async fn attempt(
         self,
         to: Destination,
-        id: ShardId,
-        operation: &Operation,
+        Address { shard: id, epoch, .. }: Address,
+        operation: Operation,
         membership: Option<Membership>,
     ) -> Result<Response, ShardError> {
         let left_ms =
             self.time_left().and_then(|left| u32::try_from(left.div_ceil(1_000_000)).ok());
         let mut request = Request {
-            operation: operation.clone(),
+            operation,
+            epoch,
             timeout_ms: left_ms.unwrap_or(u32::MAX),
             cluster_time: self.cluster().cluster_time(),
             membership,
         };
-        let is_write = matches!(operation, Operation::Write(_));
+        let is_write = matches!(request.operation, Operation::Write(_));
         let response = if is_write && self.cluster().has_foreign_home(id) {
             self.cluster().write_at_home(id, request).await?
         } else if to.node == self.this_node() {

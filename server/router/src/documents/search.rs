@@ -10,7 +10,7 @@ use millpond_shard::indexes::{IndexCommand, IndexStatus};
 impl Documents<'_> {
     /// Returns the specifications of the text and vector indexes that a query can use.
     pub(super) async fn search_indexes(self, target: Option<&Target>) -> Result<Vec<Document>> {
-        let first = target.filter(|target| !target.is_view()).map(|target| target.shard(0));
+        let first = target.filter(|target| !target.is_view()).map(|target| target.first_shard());
         let lists = self.command_shards(first, IndexCommand::List).await?;
         let is_usable = |index: &IndexStatus| {
             index.is_ready && (index.is_for_vectors() || TextIndex::is_described_by(&index.spec))

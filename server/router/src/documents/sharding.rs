@@ -24,7 +24,7 @@ use millpond_metadata::catalog::{
 };
 use millpond_query::{Code, Error as QueryError, index::Index};
 use millpond_runtime::Rt;
-use millpond_shard::{CommitTime, Operation, ReadConcern, key::ShardKey};
+use millpond_shard::{CommitTime, ReadConcern, call::Stats, key::ShardKey};
 use std::sync::Arc;
 
 /// Limits of the default number of shards, which is that of the cluster's cores.
@@ -43,11 +43,11 @@ impl Documents<'_> {
         ShardKey::parse(pattern)?;
         let cores = (self.cluster().other_nodes().len() + 1) * self.router.config.cores;
         let count = shards.unwrap_or(cores.clamp(SHARDS_DEFAULT_MIN, SHARDS_DEFAULT_MAX) as u64);
-        if !(1..=u64::from(SHARDS_MAX)).contains(&count) {
+        let even = |count| Sharding::even(pattern.clone().into_bytes(), count);
+        let Some(sharding) = u32::try_from(count).ok().and_then(even) else {
             let message = format!("numInitialChunks must be between 1 and {SHARDS_MAX}");
             return Err(DocumentError::failed(Code::INVALID_OPTIONS, message));
-        }
-        let sharding = Sharding { key: pattern.clone().into_bytes(), shards: count as u32 };
+        };
         let mut target = self
             .create_exactly(Collection {
                 namespace: namespace.clone(),
@@ -65,8 +65,10 @@ impl Documents<'_> {
             return Err(DocumentError::failed(Code::CONFLICTING_OPERATION_IN_PROGRESS, message));
         };
         let key = Document::from_trusted(found.key.clone());
-        if compare(&key, pattern).is_ne() || (shards.is_some() && found.shards != sharding.shards) {
-            let message = format!("{namespace} already has {} shards by {key}", found.shards);
+        if compare(&key, pattern).is_ne()
+            || (shards.is_some() && found.shards() != sharding.shards())
+        {
+            let message = format!("{namespace} already has {} shards by {key}", found.shards());
             return Err(DocumentError::failed(Code::ALREADY_INITIALIZED, message));
         }
         self.index_shard_key(namespace, pattern).await
@@ -126,7 +128,7 @@ impl Documents<'_> {
     async fn replace_empty(self, old: &Target, new: Collection) -> Result<()> {
         let staging = self.create_staging(new).await?;
         // The new shards elect their leaders before any write has to wait for them.
-        let stats = Operation::Stats(ReadConcern::Committed);
+        let stats = Stats(ReadConcern::Committed);
         self.at_shards(staging.target.shards(), &stats).await?;
         let by = staging.target.topic_id;
         let plan = |closed: &[Closed], time: CommitTime| CollectionChange::Replace {

@@ -9,7 +9,7 @@ use millpond_bson::{Document, DocumentBuilder, Number, Value, doc};
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{Error as QueryError, pipeline::CollStats};
 use millpond_shard::{
-    CommitTime, Operation, ReadConcern, Response, Totals, indexes::IndexStatus, rules::Rules,
+    CommitTime, ReadConcern, Totals, call::Stats, indexes::IndexStatus, rules::Rules,
 };
 
 impl Documents<'_> {
@@ -27,13 +27,10 @@ impl Documents<'_> {
             if target.is_view() {
                 return Err(DocumentError::of_view(namespace));
             }
-            let stats = Operation::Stats(concern);
+            let stats = Stats(concern);
             let Some(responses) = self.at_shards(target.shards(), &stats).await? else { continue };
             let (mut sum, mut latest) = (Totals::default(), CommitTime::default());
-            for response in responses {
-                let Response::Stats(totals, time) = response else {
-                    return Err(DocumentError::unexpected_response());
-                };
+            for (totals, time) in responses {
                 sum.documents += totals.documents;
                 sum.bytes += totals.bytes;
                 latest = latest.max(time);

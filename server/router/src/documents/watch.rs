@@ -6,14 +6,12 @@ mod regional;
 use super::{Documents, concurrent::try_join_all};
 use crate::{
     cursors::{Coverage, Stream, check_shards},
-    error::{DocumentError, Result},
+    error::Result,
 };
 use millpond_query::pipeline::ChangeStream;
 use millpond_resources::Activity;
 use millpond_runtime::{Nanos, Offset, Rt};
-use millpond_shard::{
-    Changed, CommitTime, Operation, ReadChanges, Response, ShardId, time::FUTURE_MS_MAX,
-};
+use millpond_shard::{Changed, CommitTime, ReadChanges, ShardId, time::FUTURE_MS_MAX};
 use std::{cell::RefCell, time::Duration};
 
 const MILLISECOND: Nanos = 1_000_000;
@@ -54,10 +52,10 @@ impl Documents<'_> {
         while !is_closed {
             let shards = coverage.shards(&self.router.catalog.borrow());
             check_shards(shards.len())?;
-            now = self.common_time(&shards).await?.next();
+            now = self.common_time(shards.iter().copied()).await?.next();
             let only_close =
                 ReadChanges { from: Some(Offset(0)), close: Some(now), ..ReadChanges::default() };
-            is_closed = self.at_shards(shards, &Operation::Changes(only_close)).await?.is_some();
+            is_closed = self.at_shards(shards, &only_close).await?.is_some();
             self.pass(now).await;
         }
         let tracker = Box::pin(self.track_regions(&mut options, &coverage)).await?;
@@ -112,13 +110,9 @@ impl Documents<'_> {
 
     async fn read_shards(self, stream: &mut Stream, wait_ms: u32) -> Result<()> {
         let memory = RefCell::new((self.charge(), 0));
-        let read = async |(index, shard, request): (usize, ShardId, ReadChanges)| {
-            let page = match self.at_shard(shard, &Operation::Changes(request)).await? {
-                Some(Response::Changes(page)) => page,
-                Some(_) => return Err(DocumentError::unexpected_response()),
-                // The catalog shows what has become of the collection.
-                None => return Ok(None),
-            };
+        let read = async |(index, shard, request): (usize, ShardId, ReadChanges)| -> Result<_> {
+            // If the collection is gone, the catalog shows what has become of it.
+            let Some(page) = self.at_shard(shard, &request).await? else { return Ok(None) };
             let (charge, bytes) = &mut *memory.borrow_mut();
             *bytes += page.changes.iter().map(Changed::memory_bytes).sum::<usize>();
             charge.resize(*bytes, Activity::Running)?;

@@ -12,9 +12,7 @@ use millpond_metadata::catalog::Namespace;
 use millpond_query::{Code, Error, Projection};
 use millpond_resources::{Activity, MemoryPermit, evaluator::Movable};
 use millpond_runtime::Rt;
-use millpond_shard::{
-    Action, CommitTime, Operation, Outcome, Response, Statement, Write, evaluate::Outcomes,
-};
+use millpond_shard::{Action, CommitTime, Outcome, Statement, Write, evaluate::Outcomes};
 
 /// Maximum size of the statements of one request; a larger statement travels alone.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -104,7 +102,7 @@ impl Documents<'_> {
             let count = statements_of_request(statements.as_slice());
             let part =
                 Write { statements: statements.by_ref().take(count).collect(), ..write.clone() };
-            let sent = self.write_part(recipient, Operation::Write(part)).await;
+            let sent = self.write_part(recipient, &part).await;
             let mut written = sent.map_err(|error| error.or_applied(!all.outcomes.is_empty()))?;
             written.outcomes.iter_mut().for_each(|outcome| bound_error(outcome, &mut errors_bytes));
             all.time = all.time.max(written.time);
@@ -120,9 +118,8 @@ impl Documents<'_> {
     async fn write_part(
         self,
         recipient: Recipient<'_>,
-        part: Operation,
+        write: &Write,
     ) -> Result<millpond_shard::Written> {
-        let Operation::Write(write) = &part else { unreachable!("the caller passes a write") };
         // Each further round follows a drop or a rename of the collection.
         loop {
             let Some(target) = self.target_of(recipient, write).await? else {
@@ -141,19 +138,16 @@ impl Documents<'_> {
                 return Ok(self.refused_by_view(&target, write));
             }
             let collated = with_options(write, target.collation(), self.rules_of(&target));
-            let operation = collated.as_ref().unwrap_or(&part);
-            if let (Some(key), Operation::Write(write)) =
-                (shard_key_of(&target.collection), operation)
-            {
-                match Box::pin(self.distribute(&target, key, write)).await? {
+            let write = collated.as_ref().unwrap_or(write);
+            if let Some(key) = shard_key_of(&target.collection) {
+                match Box::pin(self.distribute(target, key, write)).await? {
                     Some(written) => return Ok(written),
                     None => continue,
                 }
             }
-            match self.at_shard(target.shard(0), operation).await? {
-                Some(Response::Written(written)) => return Ok(written),
-                Some(_) => return Err(DocumentError::unexpected_response()),
-                None => {}
+            // A collection without a shard key has one shard.
+            if let Some(written) = self.at_shard(target.first_shard().shard, write).await? {
+                return Ok(written);
             }
         }
     }
@@ -228,7 +222,7 @@ fn with_options(
     write: &Write,
     collation: Option<Document>,
     rules: Option<Document>,
-) -> Option<Operation> {
+) -> Option<Write> {
     collation.as_ref().or(rules.as_ref())?;
     let mut write = Write { rules, ..write.clone() };
     for statement in &mut write.statements {
@@ -238,7 +232,7 @@ fn with_options(
             modify.collation.clone_from(&collation);
         }
     }
-    Some(Operation::Write(write))
+    Some(write)
 }
 
 /// Returns how many of the statements the next request takes: at least one.

@@ -86,7 +86,7 @@ impl<'a> Writer<'a> {
             history: History::default(),
             first_staged: None,
             has_buffered: false,
-            statement: write.first_statement,
+            statement: write.id_at(0),
             outcome: Outcome::default(),
             parsed: None,
             rules: Enforcer::new(write),
@@ -145,8 +145,7 @@ impl<'a> Writer<'a> {
             if let Some(end) = leader.pending(|p| p.session_end(&transaction.session))? {
                 leader.wait_applied(end).await?;
             }
-            let ids = self.statement..self.statement.saturating_add(write.statements.len() as u32);
-            self.history = shard.replica.storage().history(transaction, ids).await?;
+            self.history = shard.replica.storage().history(transaction, write.ids()).await?;
             if let Some(first) = self.history.first_offset() {
                 Box::pin(versions::check_recallable(shard, first)).await?;
             }
@@ -163,7 +162,8 @@ impl<'a> Writer<'a> {
         context.set_keep_empty_timestamps(write.keep_empty_timestamps);
         let mut outcomes = Outcomes::default();
         self.charge(context.reserved_bytes())?;
-        for statement in &write.statements {
+        for (index, statement) in write.statements.iter().enumerate() {
+            self.statement = write.id_at(index);
             shard.rt().yield_if_needed().await;
             match self.execute(statement, &context, &outcomes).await {
                 // An ordered write would not have continued after a failure.
@@ -175,7 +175,6 @@ impl<'a> Writer<'a> {
             let ends_on_error = write.ordered || shard.membership.get().is_some();
             let is_last = ends_on_error && self.outcome.error.is_some();
             outcomes.push(std::mem::take(&mut self.outcome));
-            self.statement = self.statement.wrapping_add(1);
             if is_last || leader.has_ended() {
                 break;
             }

@@ -117,7 +117,13 @@ fn requests_round_trip() {
     let id = TransactionId { session: SessionId::default(), number: 7 };
     let prepare = Operation::Transaction(id, Command::Prepare(CommitTime(8), manifest));
     for operation in [Operation::Write(write), Operation::Scan(scan), plan, prepare] {
-        check(&Request { operation, timeout_ms: 5, cluster_time: CommitTime(6), membership: None });
+        check(&Request {
+            operation,
+            timeout_ms: 5,
+            cluster_time: CommitTime(6),
+            membership: None,
+            epoch: Some(7),
+        });
     }
 }
 

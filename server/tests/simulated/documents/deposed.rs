@@ -41,7 +41,13 @@ fn deposed_leader_serves_only_reads_that_may_be_stale() {
     let responses = operations.map(|operation| {
         let (core, (sender, receiver)) = (old.clone(), oneshot::channel());
         old.rt.spawn("request", SchedulingClass::Serve, async move {
-            let request = Request { operation, timeout_ms: 1_000, cluster_time, membership: None };
+            let request = Request {
+                operation,
+                timeout_ms: 1_000,
+                cluster_time,
+                membership: None,
+                epoch: None,
+            };
             sender.send(core.execute_on_shard(group, request).await.is_ok()).unwrap();
         });
         receiver

@@ -3,13 +3,11 @@
 use crate::{
     cursors::{Coverage, SharedShard, Tracker, check_shards},
     documents::{Documents, concurrent::try_join_all},
-    error::{DocumentError, Result},
+    error::Result,
 };
 use millpond_metadata::catalog::Catalog;
 use millpond_query::{Code, Error, ResumeToken, TokenKind, pipeline::ChangeStream};
-use millpond_shard::{
-    Changes, CommitTime, Operation, ReadChanges, Response, ShardId, authors::Authors,
-};
+use millpond_shard::{Changes, CommitTime, Malformed, ReadChanges, ShardId, authors::Authors};
 
 /// What a replicated shard reports about its log.
 struct Summary {
@@ -83,14 +81,16 @@ impl Documents<'_> {
         let shards = replicated_shards(&self.router.catalog.borrow(), coverage);
         check_shards(shards.len())?;
         let request = ReadChanges { close, wants_authors: true, ..ReadChanges::default() };
-        let request = Operation::Changes(request);
-        let read = async |(id, shard)| match self.at_shard(id, &request).await? {
-            Some(Response::Changes(Changes { authors: Some(authors), closed, .. })) => {
-                Ok(Some(Summary { shard, authors, closed }))
-            }
-            Some(_) => Err(DocumentError::unexpected_response()),
-            // The collection was dropped.
-            None => Ok(None),
+        let read = async |(id, shard)| -> Result<_> {
+            // The collection may have been dropped.
+            let Some(Changes { authors, closed, .. }) = self.at_shard(id, &request).await? else {
+                return Ok(None);
+            };
+            Ok(Some(Summary {
+                shard,
+                authors: authors.ok_or(Malformed("summary of authors"))?,
+                closed,
+            }))
         };
         let found = try_join_all(&self.router.rt, shards.into_iter().map(read)).await?;
         Ok(found.into_iter().flatten().collect())
