@@ -150,8 +150,16 @@ pub async fn begin(rt: Runtime, start: Start) -> Result<Option<Started>, StartFa
         return Ok(None);
     };
     let logs = open_log_dirs(&rt, &config, identity, mesh.len()).await?;
-    let core =
-        millpond_node::startup::create_core(rt, config, Arc::clone(&shared), identity, logs, mesh);
+    let home = millpond_regions::create_home(&config, identity, mesh.len());
+    let core = millpond_node::startup::create_core(
+        rt,
+        config,
+        Arc::clone(&shared),
+        identity,
+        logs,
+        mesh,
+        home,
+    );
     core.serve_calls(calls);
     if me == CoreId(0) {
         let was_used = joined.is_none();

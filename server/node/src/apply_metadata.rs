@@ -43,7 +43,7 @@ impl Core {
             self.refresh_route(topic);
         }
         self.coordinators.note_changed(topics);
-        self.start_regions();
+        self.home.metadata_applied(self);
         Ok(())
     }
 
@@ -88,7 +88,7 @@ impl Core {
         self.refresh_peers();
         topics.iter().for_each(|topic| self.refresh_route(topic));
         self.coordinators.note_topics_changed();
-        self.start_regions();
+        self.home.metadata_applied(self);
         Ok(())
     }
 

@@ -49,7 +49,7 @@ impl Core {
             let (core, channel) = (Rc::clone(self), Rc::downgrade(channel));
             self.rt.spawn("peer call", SchedulingClass::Serve, async move {
                 let (body, permit) = match class.is_for_regions() {
-                    true => Box::pin(core.respond_for_regions(class, request)).await,
+                    true => core.home.respond(&core, class, request).await,
                     false => core.router.respond(request).await,
                 };
                 if let Some(channel) = channel.upgrade() {

@@ -6,9 +6,9 @@
 pub(crate) mod append_queues;
 pub mod catalog;
 pub mod clock;
-pub(crate) mod contacts;
 pub mod coordinators;
 pub(crate) mod follower_starts;
+pub(crate) mod home;
 pub mod leaders;
 pub mod lifecycle;
 pub mod log_dirs;
@@ -18,6 +18,7 @@ pub(crate) mod meta_log;
 pub mod partitions;
 pub mod peers;
 pub(crate) mod reconcile_queue;
+pub(crate) mod regional_batches;
 pub mod validator;
 
 use crate::{
@@ -27,9 +28,9 @@ use crate::{
         append_queues::{ForwardedQueue, TransferQueues},
         catalog::LocalCatalog,
         clock::Clock,
-        contacts::Contacts,
         coordinators::Coordinators,
         follower_starts::FollowerStarts,
+        home::Home,
         leaders::LeaderCache,
         lifecycle::Lifecycle,
         log_dirs::LogDirs,
@@ -39,13 +40,14 @@ use crate::{
         partitions::{PartitionTable, Route},
         peers::Peers,
         reconcile_queue::ReconcileQueue,
+        regional_batches::RegionalBatches,
         validator::Validator,
     },
     shared::Identity,
 };
 use millpond_log::Log;
 use millpond_metadata::{
-    catalog::{FOUNDER, LogDirId, META_GROUP, Replicas},
+    catalog::{FOUNDER, LogDirId, META_GROUP, Replicas, regions::RegionId},
     quota::Quotas,
 };
 use millpond_partition::Partition;
@@ -104,7 +106,9 @@ pub struct Core {
     pub(crate) meta_log: MetaLog,
     /// The other nodes.
     pub peers: Peers,
-    pub(crate) contacts: Contacts,
+    /// The replication between regions.
+    pub home: Box<dyn Home>,
+    pub(crate) regional_batches: RegionalBatches,
     /// The last known leader of each group.
     pub leaders: LeaderCache,
     /// Cluster time.
@@ -124,6 +128,7 @@ impl Core {
         identity: Identity,
         logs: BTreeMap<LogDirId, (Log, Store)>,
         mesh: Vec<Sender<Call>>,
+        home: Box<dyn Home>,
     ) -> Rc<Self> {
         let (logs, stores): (_, Vec<Store>) =
             logs.into_iter().map(|(id, (log, store))| ((id, log), store)).unzip();
@@ -171,7 +176,8 @@ impl Core {
             catalog,
             meta_log: MetaLog::default(),
             peers: Peers::new(rt.clone(), identity, Arc::clone(&shared)),
-            contacts: Contacts::new(identity.cluster_id, plan.regions / 2),
+            home,
+            regional_batches: RegionalBatches::new(plan.region_pool_bytes()),
             leaders: LeaderCache::new(NodeId(identity.node_id)),
             clock: Clock::new(rt.clone()),
             reconcile_queue: ReconcileQueue::default(),
@@ -306,9 +312,15 @@ impl Core {
         Some((self.log_dirs.driver(partition.log_dir)?.clone(), replicas))
     }
 
-    /// Whether this region may accept writes as a home.
-    pub(crate) fn has_region_lease(&self) -> bool {
-        self.contacts.has_lease(&self.catalog.borrow().regions().map, self.rt.mono())
+    /// The id of this cluster's region, if it is one.
+    pub fn this_region(&self) -> Option<RegionId> {
+        self.catalog.borrow().regions().me()
+    }
+
+    /// Returns the names of the topics that are replicated to other regions.
+    #[must_use]
+    pub fn replicated_topics(&self) -> Vec<String> {
+        self.partitions.replicated_topics()
     }
 
     /// Whether this node bootstrapped its cluster.

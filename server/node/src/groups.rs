@@ -152,7 +152,7 @@ impl Core {
     }
 
     /// Takes over offsets of a group from another region. Returns whether each is dealt with.
-    pub(crate) async fn import_offsets(
+    pub async fn import_offsets(
         self: &Rc<Self>,
         group: &str,
         offsets: Vec<CommittedOffset>,
@@ -238,7 +238,7 @@ impl Core {
                     Err(Refused::UnknownGroup { .. }) if begun => return Ok(Done {}),
                     Err(refused) => return Err(refused.failure()),
                 };
-                let is_replicated = |topic_id| core.is_replicated(topic_id);
+                let is_replicated = |topic_id| core.catalog.is_replicated(topic_id);
                 handle.coordinator.borrow().delete_everywhere(
                     core.times().retention_start_ms(),
                     &mut tombstones,

@@ -45,10 +45,7 @@ impl Core {
     }
 
     /// Starts to refresh possibly stale leaders, and returns the groups whose leader is unknown.
-    pub(crate) fn query_leaders(
-        self: &Rc<Self>,
-        groups: BTreeMap<GroupId, Vec<u64>>,
-    ) -> Vec<GroupId> {
+    pub fn query_leaders(self: &Rc<Self>, groups: BTreeMap<GroupId, Vec<u64>>) -> Vec<GroupId> {
         let now = self.rt.mono().max(1);
         let Refresh { queries, unknown } = self.leaders.begin_refresh(now, groups);
         for (node, groups) in queries {

@@ -12,14 +12,14 @@
 //! - what a core provides to its shards: [`shard_requests`]
 //! - what it provides to its router: [`routing`]; requests of other nodes: [`call_links`]
 //! - consumer groups and transactions: [`groups`], [`producer_ids`]
-//! - replication between clusters: [`regions`]
 //! - metadata: [`meta`] changes the catalog, [`apply_metadata`] applies committed changes
 //! - background work: [`reconcile`], [`start_offsets`], [`leader_updates`],
 //!   [`clock_sync`], [`serve_calls`], [`sweep`], [`verification`]
 //! - administration: [`startup`], [`health`], [`can_stop`], [`cluster_version`], [`disk`],
 //!   [`replica_stats`]
 //!
-//! **State** is in [`core`]: a [`Core`] is made of components that each own their part.
+//! **State** is in [`core`]: a [`Core`] is made of components that each own their part. It
+//! reaches the replication between regions, a crate above this one, only through [`Home`].
 //!
 //! **Building blocks** know nothing of `Core`: [`internal_topic`], [`remote`] (a connection to
 //! another node), [`shared`] (state of all threads) and [`config`].
@@ -47,7 +47,6 @@ pub mod produce;
 mod producer_ids;
 pub mod read;
 pub mod reconcile;
-pub mod regions;
 pub mod remote;
 mod replica_stats;
 mod routing;
@@ -62,5 +61,9 @@ pub mod verification;
 mod watch;
 
 pub use config::NodeConfig;
-pub use core::{Core, mesh};
+pub use core::{
+    Core,
+    home::{Home, RegionalAppend},
+    mesh,
+};
 pub use shared::{Shared, Stage};

@@ -139,7 +139,7 @@ impl Cluster for Core {
     }
 
     fn has_foreign_home(&self, shard: ShardId) -> bool {
-        self.foreign_home(shard).is_some()
+        self.home.is_foreign(self, shard)
     }
 
     fn write_at_home(
@@ -147,10 +147,7 @@ impl Cluster for Core {
         shard: ShardId,
         request: Request,
     ) -> LocalBoxFuture<'static, Result<Response, ShardError>> {
-        Box::pin(async move {
-            let (home, address) = self.foreign_home(shard).ok_or(ErrorKind::UnknownShard)?;
-            Self::write_at_home(&self, home, address, request).await
-        })
+        self.home.write(&self, shard, request)
     }
 
     fn publish_at_home(
@@ -158,7 +155,7 @@ impl Cluster for Core {
         partition: ShardId,
         batch: Bytes,
     ) -> LocalBoxFuture<'static, Option<Result<(), String>>> {
-        Box::pin(async move { Self::publish_at_home(&self, partition, &batch).await })
+        self.home.publish(&self, partition, batch)
     }
 
     fn remote_coordinator(self: Rc<Self>, group: &str) -> Option<NodeId> {

@@ -70,7 +70,7 @@ impl Host for Core {
     }
 
     fn has_lease(&self) -> bool {
-        self.has_region_lease()
+        self.home.has_lease(self)
     }
 
     fn query_memory(&self) -> Charge {

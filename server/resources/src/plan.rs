@@ -112,6 +112,13 @@ impl MemoryPlan {
         FRAME_BYTES_MAX.min(self.receiving / 2)
     }
 
+    /// Returns the size of each of the four pools for regions: those of the pages that are unsent,
+    /// received and relayed, and that of forwarded batches.
+    #[must_use]
+    pub fn region_pool_bytes(&self) -> usize {
+        self.regions / 8
+    }
+
     /// Maximum size of a fetch response, chosen so that several fit in the budget. A single batch
     /// may exceed it.
     #[must_use]

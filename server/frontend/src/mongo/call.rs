@@ -12,10 +12,10 @@ use millpond_mongo::{
     ensure,
     reply::{CursorBatch, with_fields},
 };
-use millpond_node::regions::REGION_PROGRESS;
 use millpond_partition::CoreStopped;
 use millpond_projections::{PROJECTION_PROGRESS, Projections};
 use millpond_query::{Code, Error};
+use millpond_regions::REGION_PROGRESS;
 use millpond_resources::MemoryPermit;
 use millpond_router::{
     Batch, Caller, CursorOptions, DocumentError, Documents, EVENT_CARRIER, List, OFFSET_LOCKS,

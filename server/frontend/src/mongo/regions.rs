@@ -4,8 +4,8 @@ use super::call::{Call, Reply, Result};
 use millpond_bson::{Array, Document, doc};
 use millpond_metadata::catalog::regions::{Region, RegionId, Stream};
 use millpond_mongo::command::region;
-use millpond_node::regions::{RegionCommand, RegionStatus, StreamStatus};
 use millpond_query::Error;
+use millpond_regions::{RegionCommand, RegionStatus, Regions, StreamStatus};
 use millpond_runtime::Rt;
 
 pub(super) async fn add(call: &Call<'_>) -> Result {
@@ -40,17 +40,17 @@ fn name(call: &Call<'_>) -> Result<String> {
 }
 
 async fn change(call: &Call<'_>, command: RegionCommand) -> Result {
-    call.frontend.core.change_regions(command).await?;
+    Regions::of(&call.frontend.core).change(command).await?;
     Ok(Reply::default())
 }
 
 /// Reports whether clients should use this region. The reason is left to [`status`].
 pub(super) async fn health(call: &Call<'_>) -> Result {
-    Ok(doc! {"healthy": call.frontend.core.region_health(None).is_ok()}.into())
+    Ok(doc! {"healthy": Regions::of(&call.frontend.core).health(None).is_ok()}.into())
 }
 
 pub(super) async fn status(call: &Call<'_>) -> Result {
-    let status = call.frontend.core.region_status().await?;
+    let status = Regions::of(&call.frontend.core).status().await?;
     let map = &status.map;
     let regions = map.regions.iter().map(|(id, region)| describe_region(&status, *id, region));
     let topics = map.streams.iter().map(|(name, stream)| describe_topic(&status, name, stream));

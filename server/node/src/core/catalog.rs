@@ -33,6 +33,13 @@ impl LocalCatalog {
         Rc::clone(&self.catalog)
     }
 
+    /// Whether a topic has the same offsets in all regions. That of a collection has not.
+    pub fn is_replicated(&self, topic_id: u64) -> bool {
+        let catalog = self.borrow();
+        let plain = catalog.topic_by_id(topic_id).filter(|topic| topic.collection.is_none());
+        plain.is_some_and(|topic| catalog.stream_of(topic).is_some())
+    }
+
     /// A number that increases whenever this copy changes.
     pub fn version(&self) -> u64 {
         self.version.get()

@@ -159,7 +159,7 @@ impl Peers {
     }
 
     /// The address of the core of a peer that owns a log directory.
-    pub(crate) fn address_of(&self, node: NodeId, log_dir: u16) -> Option<SocketAddr> {
+    pub fn address_of(&self, node: NodeId, log_dir: u16) -> Option<SocketAddr> {
         self.shared.addresses.find(
             node.0,
             self.nodes.borrow().get(&node.0)?,

@@ -143,7 +143,7 @@ impl Core {
                 .borrow_mut()
                 .delete_offsets(&group, &parts)
                 .map_err(|e| e.failure())?;
-            let is_replicated = |topic_id| core.is_replicated(topic_id);
+            let is_replicated = |topic_id| core.catalog.is_replicated(topic_id);
             handle.coordinator.borrow().delete_everywhere(
                 core.times().retention_start_ms(),
                 &mut tombstones,

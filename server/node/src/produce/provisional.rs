@@ -19,7 +19,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 impl Core {
     /// Makes a topic permanent. Returns the route that its name has afterwards, which is a
     /// collection's if that came first. Fails with a retriable error if it is still provisional.
-    pub(crate) async fn make_permanent(
+    pub async fn make_permanent(
         self: &Rc<Self>,
         topic: &str,
     ) -> Result<Option<Rc<Route>>, NodeError> {

@@ -4,12 +4,12 @@
 //! else the addressed partition in the home. If another node leads that, the batch is forwarded.
 
 use super::{FORWARD_OVERHEAD_BYTES, Outcome};
-use crate::core::{Core, append_queues::Checked, partitions::Route};
+use crate::core::{Core, append_queues::Checked, home::RegionalAppend, partitions::Route};
 use bytes::BytesMut;
 use millpond_batch::{Header, Producer, stamp_producer};
 use millpond_log::LogError;
 use millpond_metadata::catalog::regions::{GAP_OFFSETS_MIN, Mode};
-use millpond_partition::{NodeError, Partition, Pending, regional::salted};
+use millpond_partition::{NodeError, Partition, Pending, Produced, regional::salted};
 use millpond_runtime::{GroupId, Rt, SchedulingClass};
 use millpond_wire::messages::{Code, Failure};
 use std::{rc::Rc, time::Duration};
@@ -66,13 +66,22 @@ impl Core {
                 None => self.forward_append(place.group, place.core, batch, checked, synced).await,
             };
         }
-        let memory = self.contacts.forwarded.take(batch.len() + FORWARD_OVERHEAD_BYTES).await;
-        let (core, to) = (Rc::clone(self), (topic.to_owned(), stream.id, number));
+        let memory = self.regional_batches.reserve(batch.len() + FORWARD_OVERHEAD_BYTES).await;
+        let (topic, batch) = (topic.to_owned(), batch.freeze());
+        let append = RegionalAppend {
+            region: writer,
+            topic,
+            stream: stream.id,
+            number,
+            batch,
+            synced,
+            may_skip,
+        };
+        let append = self.home.append(self, append);
         let (reply, reply_rx) = oneshot::channel();
         // Tasks start in the order in which they are spawned, so the batches keep theirs.
         self.rt.spawn("forward a batch", SchedulingClass::Serve, async move {
-            let produced =
-                core.append_in_region(writer, to, batch.freeze(), synced, may_skip).await;
+            let produced = append.await;
             drop(memory);
             // The caller may have dropped the receiver.
             let _ = reply.send(produced.map(Pending::confirmed));
@@ -87,15 +96,31 @@ impl Core {
             let (route, version) =
                 (self.route(topic)?, self.catalog.borrow().regions().map.version);
             let is_moving = route.stream.as_ref().is_some_and(|it| it.moving_from.is_some());
-            if !is_moving || !self.contacts.may_hold(version, self.rt.mono()) {
+            if !is_moving || !self.regional_batches.may_hold(version, self.rt.mono()) {
                 return Some(route);
             }
             self.rt.sleep(MOVE_POLL).await;
         }
     }
 
+    /// Appends a batch that another node has validated and sent as a [`RegionalAppend`]. This core
+    /// must own the partition.
+    pub async fn accept_regional_append(
+        self: &Rc<Self>,
+        group: GroupId,
+        batch: BytesMut,
+        header: Header,
+        synced: bool,
+        may_skip: bool,
+    ) -> Result<Produced, NodeError> {
+        let checked = Checked { header, ended: None, may_skip };
+        let mut outcome = self.append_in_order(group, batch, checked, synced).await;
+        outcome.wait().await;
+        outcome.into_result()
+    }
+
     /// Appends a validated batch to a partition of this core, after all that were forwarded to it.
-    pub(crate) async fn append_in_order(
+    async fn append_in_order(
         self: &Rc<Self>,
         group: GroupId,
         batch: BytesMut,
@@ -132,7 +157,7 @@ impl Core {
             let advice = "abort the transaction, and see `millpond region status`";
             return Err(NodeError::BatchRejected { reason: reason.into(), advice });
         }
-        if let Some(why) = partition.regional.obstacle(term, || self.has_region_lease()) {
+        if let Some(why) = partition.regional.obstacle(term, || self.home.has_lease(self)) {
             return Err(unavailable(why));
         }
         let is_salted = partition.regional.has_gaps() && mode != Some(Mode::Active);

@@ -25,7 +25,7 @@ mod stores;
 use crate::{
     Core, NodeConfig,
     config::{group_config, log_dir_name},
-    core::mesh::Call,
+    core::{home::Home, mesh::Call},
     groups::loading::start_coordinators,
     internal_topic,
     shared::{Identity, Shared, StartFailed},
@@ -94,8 +94,9 @@ pub fn create_core(
     identity: Identity,
     logs: BTreeMap<LogDirId, (Log, Store)>,
     mesh: Vec<Sender<Call>>,
+    home: Box<dyn Home>,
 ) -> Rc<Core> {
-    let core = Core::new(rt, config, shared, identity, logs, mesh);
+    let core = Core::new(rt, config, shared, identity, logs, mesh, home);
     core.watch_leaders();
     core
 }

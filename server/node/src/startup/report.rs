@@ -3,14 +3,13 @@
 use crate::{
     Core, mesh,
     partition_info::Bounds,
-    regions::RegionMetrics,
     replica_stats::{peer_stats, replica_stats},
 };
 use millpond_log::LogStats;
 use millpond_runtime::{Nanos, Rt, Runtime, SchedulingClass, rt::to_next};
 use millpond_telemetry::metrics::{
-    CoreSnapshot, JournalSnapshot, LagSnapshot, PeerRegionSnapshot, QueueSnapshot, RaftCounters,
-    RegionSnapshot, TOPICS_MAX, TopicSnapshot,
+    CoreSnapshot, JournalSnapshot, LagSnapshot, QueueSnapshot, RaftCounters, TOPICS_MAX,
+    TopicSnapshot,
 };
 use millpond_wire::messages::DescribeGroup;
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
@@ -61,30 +60,6 @@ pub fn start(core: &Rc<Core>, busy: fn(&Runtime) -> Nanos) {
     });
 }
 
-fn region_snapshot(core: &Core) -> Option<RegionSnapshot> {
-    let catalog = core.catalog.borrow();
-    catalog.regions().me()?;
-    let RegionMetrics { has_lease, conflicts, stalled, regions } = core.region_metrics();
-    let peers = regions.into_iter().map(|it| PeerRegionSnapshot {
-        name: it.name,
-        is_reachable: it.contact.is_reachable,
-        is_lost: it.is_lost,
-        round_trip_ms: it.contact.round_trip_ms.unwrap_or(0),
-        lag_records: it.lag.records,
-        lag_ms: it.lag.ms,
-        received_bytes: it.received_bytes,
-    });
-    let topics = catalog.regions().map.streams.keys().filter(|_| core.rt.core().0 == 0);
-    Some(RegionSnapshot {
-        has_lease,
-        conflicts,
-        stalled,
-        peers: peers.collect(),
-        problem: core.region_health(None).err(),
-        topics: topics.map(|name| (name.clone(), core.region_health(Some(name)).err())).collect(),
-    })
-}
-
 /// The counters of this moment, with the gauges filled in.
 async fn take_snapshot(core: &Rc<Core>) -> CoreSnapshot {
     let mut snapshot = core.counters.borrow().clone();
@@ -103,7 +78,7 @@ async fn take_snapshot(core: &Rc<Core>) -> CoreSnapshot {
     snapshot.cluster.version_max = core.config.release.newest.0;
     snapshot.cluster.counters = raft_counters(&core.log_dirs.replica_counters());
     snapshot.cluster.peers = peer_stats(core);
-    snapshot.region = region_snapshot(core);
+    snapshot.region = core.home.snapshot(core);
     snapshot.refused = core.validator.refused();
     snapshot.journal = journal;
     snapshot.tail_bytes = tail;

@@ -1,8 +1,17 @@
 //! A node of one core in the simulator, for tests of what runs on it.
 
 use super::*;
-use crate::Shared;
-use millpond_runtime::{NodeId, Runtime, mailbox::mailbox, sim::Sim};
+use crate::{
+    Shared,
+    core::home::{Home, RegionalAppend},
+};
+use bytes::Bytes;
+use millpond_calls::CallClass;
+use millpond_partition::{NodeError, Produced};
+use millpond_resources::MemoryPermit;
+use millpond_runtime::{LocalBoxFuture, NodeId, Runtime, mailbox::mailbox, sim::Sim};
+use millpond_shard::{Error, Request, Response, ShardId};
+use millpond_telemetry::metrics::RegionSnapshot;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 /// The node of a simulation that tests start.
@@ -50,7 +59,7 @@ pub(crate) async fn core(rt: Runtime) -> Result<Rc<Core>, StartFailed> {
     let (calls, called) = mailbox(crate::mesh::DEPTH);
     let identity = identity::establish(&rt, &config, 1, &mut None).await?;
     let logs = open_log_dirs(&rt, &config, identity, 1).await?;
-    let core = create_core(rt, config, shared, identity, logs, vec![calls]);
+    let core = create_core(rt, config, shared, identity, logs, vec![calls], Box::new(NoRegions));
     core.serve_calls(called);
     load_catalog(&core, None, false).await?;
     Ok(core)
@@ -68,4 +77,60 @@ fn node_recovers_identity_and_catalog_after_a_power_cut() {
     sim.crash(NODE);
     sim.restart(NODE);
     assert_eq!(start().expect("it runs").expect("a second start"), before);
+}
+
+/// The `Home` of a cluster that never becomes a region.
+struct NoRegions;
+
+impl Home for NoRegions {
+    fn metadata_applied(&self, core: &Rc<Core>) {
+        assert!(core.this_region().is_none(), "the tests of this crate have no regions");
+    }
+
+    fn has_lease(&self, _: &Core) -> bool {
+        true
+    }
+
+    fn is_foreign(&self, _: &Core, _: ShardId) -> bool {
+        false
+    }
+
+    fn write(
+        &self,
+        _: &Rc<Core>,
+        _: ShardId,
+        _: Request,
+    ) -> LocalBoxFuture<'static, Result<Response, Error>> {
+        unreachable!("no shard has a foreign home")
+    }
+
+    fn append(
+        &self,
+        _: &Rc<Core>,
+        _: RegionalAppend,
+    ) -> LocalBoxFuture<'static, Result<Produced, NodeError>> {
+        unreachable!("no topic is replicated")
+    }
+
+    fn publish(
+        &self,
+        _: &Rc<Core>,
+        _: ShardId,
+        _: Bytes,
+    ) -> LocalBoxFuture<'static, Option<Result<(), String>>> {
+        Box::pin(async { None })
+    }
+
+    fn respond(
+        &self,
+        _: &Rc<Core>,
+        _: CallClass,
+        _: Bytes,
+    ) -> LocalBoxFuture<'static, (Bytes, Option<MemoryPermit>)> {
+        unreachable!("no other region calls")
+    }
+
+    fn snapshot(&self, _: &Rc<Core>) -> Option<RegionSnapshot> {
+        None
+    }
 }

@@ -13,6 +13,7 @@ use millpond_metadata::catalog::{
     CONFLICTS,
     regions::{Mode, RegionMap},
 };
+use millpond_regions::Regions;
 use millpond_wire::messages::FetchOffsets;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -137,7 +138,7 @@ impl World {
         self.until("the regions are equal", || {
             self.unsettled().pop().map_or(Ok(()), Err)?;
             for region in regions.clone() {
-                let status = async |core: SimCore| core.region_status().await;
+                let status = async |core: SimCore| Regions::of(&core).status().await;
                 for (name, it) in self.in_region(region, "the status is read", status).streams {
                     if it.problem.is_some() || it.lag.values().any(|lag| lag.records > 0) {
                         return Err(format!("{name} in {region}: {it:?}"));

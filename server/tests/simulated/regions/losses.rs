@@ -17,8 +17,8 @@ use crate::{
 use millpond_batch::Producer;
 use millpond_bson::{Document, Value, doc};
 use millpond_metadata::catalog::CONFLICTS;
-use millpond_node::regions::RegionCommand;
 use millpond_query::index::Index;
+use millpond_regions::{RegionCommand, Regions};
 use millpond_router::Caller;
 use millpond_shard::{Action, Modify, Statement};
 use millpond_wire::messages::{
@@ -168,7 +168,7 @@ fn skipped_records_stay_hidden_after_the_replication_has_ended() {
     let end = RegionCommand::Unreplicate { topic: "home".into() };
     let early = world.in_region(1, "the command is refused", |core| {
         let end = end.clone();
-        async move { core.change_regions(end).await.err().ok_or("it succeeded") }
+        async move { Regions::of(&core).change(end).await.err().ok_or("it succeeded") }
     });
     assert!(early.message.contains("region-0 has not caught up"), "{early:?}");
     world.perform(&Step::Return);
@@ -225,11 +225,11 @@ fn failing_copy_shows_in_the_status_of_both_regions_and_in_the_metrics() {
     world.insert_in(0, name, doc! {"_id": 1, "filler": "x".repeat(300 << 10)});
     for region in [1, 0] {
         world.in_region(region, "the problem is reported", |core| async move {
-            let status = core.region_status().await.map_err(|it| it.message)?;
+            let status = Regions::of(&core).status().await.map_err(|it| it.message)?;
             status.streams[name].problem.clone().ok_or_else(|| format!("{status:?}"))
         });
     }
-    assert!(world.workload.cores_of(1)[0].region_metrics().stalled > 0);
+    assert!(Regions::of(&world.workload.cores_of(1)[0]).metrics().stalled > 0);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::{clients::batch, nodes::CLIENTS, wait::Wait};
 use millpond_batch::{Builder, Compression, Producer};
 use millpond_bson::{Value, doc};
 use millpond_metadata::catalog::regions::{GAP_OFFSETS_MIN, Mode};
-use millpond_node::regions::RegionCommand;
+use millpond_regions::{RegionCommand, Regions};
 use millpond_runtime::Rt;
 use millpond_shard::Statement;
 use millpond_wire::messages::{Code, Failure};
@@ -146,7 +146,8 @@ fn lost_home_is_replaced_in_seconds_and_returns_without_a_full_copy() {
 
     world.perform(&Step::Return);
     world.converge();
-    let metrics = world.workload.cores_of(0).into_iter().flat_map(|it| it.region_metrics().regions);
+    let metrics =
+        world.workload.cores_of(0).into_iter().flat_map(|it| Regions::of(&it).metrics().regions);
     let received = metrics.map(|it| it.received_bytes as usize).sum::<usize>();
     let history = subjects.len() * HISTORY_WRITES * HISTORY_BYTES;
     println!("recovery point {point:?}, recovery time {time:?}");
@@ -232,7 +233,11 @@ fn copy_that_has_missed_deleted_batches_continues_the_sequence() {
     assert_eq!(world.send_in_sequence(0, "home", 2), 2);
     world.nodes.run_for(Duration::from_millis(500));
     world.perform(&Step::Return);
-    world.in_region(1, "the region is back", |core| async move { core.region_status().await });
+    world.in_region(
+        1,
+        "the region is back",
+        |core| async move { Regions::of(&core).status().await },
+    );
     world.nodes.run_for(Duration::from_secs(3));
     world.switch_over("home", 1);
     assert_eq!([2, 3].map(|sequence| world.send_in_sequence(1, "home", sequence)), [2, 3]);

@@ -13,7 +13,8 @@ use crate::{
 };
 use millpond_bson::{Document, doc};
 use millpond_metadata::catalog::regions::{Mode, RegionMap};
-use millpond_node::{NodeConfig, meta::Change, regions::RegionCommand};
+use millpond_node::{NodeConfig, meta::Change};
+use millpond_regions::{RegionCommand, Regions};
 use millpond_router::Caller;
 use millpond_runtime::{CoreId, Nanos, NodeId, Rt, Runtime, SchedulingClass, sim::FaultPlan};
 use millpond_store::StoreConfig;
@@ -200,7 +201,7 @@ impl World {
     pub(super) fn command(&self, at: u8, command: &RegionCommand) {
         self.in_region(at, &format!("{command:?} succeeds"), |core| {
             let command = command.clone();
-            async move { core.change_regions(command).await }
+            async move { Regions::of(&core).change(command).await }
         });
     }
 
@@ -209,7 +210,7 @@ impl World {
         let Some(core) = self.workload.cores_of(at).pop() else { return };
         let marks = Rc::clone(&self.nodes.history);
         core.rt.clone().spawn("command", SchedulingClass::Serve, async move {
-            if Box::pin(core.change_regions(command)).await.is_ok() {
+            if Box::pin(Regions::of(&core).change(command)).await.is_ok() {
                 marks.mark(mark);
             }
         });

@@ -1,13 +1,14 @@
 //! What the task of one replicated partition works with. It lives for one role and one term.
 
-use super::{
+use crate::{
+    Regions,
     messages::{Address, Page, PartitionCall, Pull, Reply, Result, unavailable},
     source::is_visible,
 };
-use crate::core::Core;
 use bytes::Bytes;
 use millpond_log::ReadLimits;
 use millpond_metadata::catalog::regions::RegionId;
+use millpond_node::Core;
 use millpond_partition::{
     Partition,
     regional::{FormerHome, Role, Takeover},
@@ -25,22 +26,23 @@ const PROBLEM_AFTER: Duration = Duration::from_secs(5);
 const READ_BYTES: usize = 256 << 10;
 
 /// The leader of a replicated partition.
-pub(super) struct Worker {
-    pub(super) core: Rc<Core>,
-    pub(super) partition: Rc<Partition>,
-    pub(super) role: Rc<Role>,
-    pub(super) term: Term,
+pub(crate) struct Worker {
+    pub(crate) core: Rc<Core>,
+    pub(crate) regions: Regions,
+    pub(crate) partition: Rc<Partition>,
+    pub(crate) role: Rc<Role>,
+    pub(crate) term: Term,
 }
 
 impl Worker {
-    pub(super) fn is_current(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         self.partition.regional.has_role(&self.role)
             && self.partition.serves().is_ok_and(|term| term == self.term)
     }
 
     /// Fails once the role or the term has ended. No await may separate this from an append or a
     /// confirmation: a new home relies on what this region has reported.
-    pub(super) fn check_current(&self) -> Result<()> {
+    pub(crate) fn check_current(&self) -> Result<()> {
         if self.is_current() {
             Ok(())
         } else {
@@ -49,7 +51,7 @@ impl Worker {
     }
 
     /// Repeats a step until it succeeds. A lasting failure is logged, and shown in the status.
-    pub(super) async fn persist<T>(&self, mut step: impl AsyncFnMut() -> Result<T>) -> T {
+    pub(crate) async fn persist<T>(&self, mut step: impl AsyncFnMut() -> Result<T>) -> T {
         let (rt, Role { topic, number, .. }) = (&self.core.rt, &*self.role);
         let (mut pause, mut since, mut problem) = (PAUSE_MIN, None, None);
         loop {
@@ -75,7 +77,7 @@ impl Worker {
 
     /// Reads a page of another region's log. The reply holds its memory. With `is_takeover`, the
     /// page shows whether the region has further writes of earlier homes.
-    pub(super) async fn pull(
+    pub(crate) async fn pull(
         &self,
         source: RegionId,
         from: Offset,
@@ -85,19 +87,19 @@ impl Worker {
         let Role { topic, stream, number, .. } = Role::clone(&self.role);
         let (revision, problem) = (self.role.revision, self.partition.regional.problem());
         let pull = PartitionCall::Pull(Pull { revision, from, is_takeover, problem });
-        let reply = self.core.call_region(source, Address { topic, stream, number }.call(pull));
+        let reply = self.regions.call_region(source, Address { topic, stream, number }.call(pull));
         let reply = reply.await?;
         Ok((reply.decode()?, reply))
     }
 
     /// The region that this one takes over from, if it is the new home.
-    pub(super) fn former_home(&self) -> Option<FormerHome> {
+    pub(crate) fn former_home(&self) -> Option<FormerHome> {
         self.role.former_home.filter(|_| self.role.writer == Some(self.role.me))
     }
 
     /// Catches up as the new home: on the former home or, if that is lost, on a majority of the
     /// regions. `drain` returns once this log has all of one region's.
-    pub(super) async fn take_over(&self, former: FormerHome, drain: impl AsyncFn(RegionId)) {
+    pub(crate) async fn take_over(&self, former: FormerHome, drain: impl AsyncFn(RegionId)) {
         let drained = RefCell::new(BTreeSet::from([self.role.me]));
         let is_complete = || drained.borrow().contains(&former.region);
         let suffices = || {
@@ -119,7 +121,7 @@ impl Worker {
     }
 
     /// Visits the batches with records in a committed part of the log, also those that a gap hides.
-    pub(super) async fn for_each_batch(
+    pub(crate) async fn for_each_batch(
         &self,
         offsets: Range<Offset>,
         mut visit: impl AsyncFnMut(&Bytes) -> Result<()>,
@@ -143,7 +145,7 @@ impl Worker {
     }
 
     /// Waits until all that the log has is committed, and returns its end.
-    pub(super) async fn committed_end(&self) -> Result<Offset> {
+    pub(crate) async fn committed_end(&self) -> Result<Offset> {
         let end = self.partition.state()?.end_offset;
         self.partition.wait_high_watermark(end).await?;
         self.check_current().map(|()| end)

@@ -1,26 +1,25 @@
 //! Brings a client's write to the region, and the node, that accepts it.
 
-use super::messages::{Address, Appended, PartitionCall};
-use crate::core::Core;
+use crate::{
+    Regions,
+    messages::{Address, Appended, PartitionCall},
+};
 use bytes::Bytes;
 use millpond_metadata::catalog::regions::{Mode, RegionId};
+use millpond_node::{Core, RegionalAppend};
 use millpond_partition::{NodeError, Produced};
 use millpond_query::{Code, Error as QueryError};
 use millpond_runtime::Offset;
 use millpond_shard::{Error, ErrorKind, Request, Response, ShardId};
 use millpond_wire::messages::{Code as NativeCode, Failure};
-use std::rc::Rc;
 
-impl Core {
-    /// Appends a validated batch to a partition: that of a topic, its stream's id and a number.
+impl Regions {
+    /// Appends a validated batch at the leader of its partition.
     pub(crate) async fn append_in_region(
-        self: &Rc<Self>,
-        region: RegionId,
-        (topic, stream, number): (String, u64, u32),
-        batch: Bytes,
-        synced: bool,
-        may_skip: bool,
+        &self,
+        append: RegionalAppend,
     ) -> Result<Produced, NodeError> {
+        let RegionalAppend { region, topic, stream, number, batch, synced, may_skip } = append;
         let append = PartitionCall::Append { batch, synced, may_skip };
         let call = Address { topic, stream, number }.call(append);
         let appended = self.call_region(region, call).await.and_then(|reply| reply.decode());
@@ -31,41 +30,41 @@ impl Core {
 
     /// Appends the events of a transaction in the home of their topic; `None` if it has no home.
     pub(crate) async fn publish_at_home(
-        self: &Rc<Self>,
+        &self,
         partition: ShardId,
-        batch: &Bytes,
+        batch: Bytes,
     ) -> Option<Result<(), String>> {
-        let (home, to) = {
-            let catalog = self.catalog.borrow();
+        let append = {
+            let catalog = self.core.catalog.borrow();
             let topic = catalog.topic_by_id(partition.topic_id)?;
             let stream = catalog.stream_of(topic).filter(|it| it.mode != Mode::Active)?;
-            (stream.home, (topic.name.clone(), stream.id, partition.number))
+            RegionalAppend {
+                region: stream.home,
+                topic: topic.name.clone(),
+                stream: stream.id,
+                number: partition.number,
+                batch,
+                synced: true,
+                may_skip: true,
+            }
         };
-        Some(match self.append_in_region(home, to, batch.clone(), true, true).await {
+        Some(match self.append_in_region(append).await {
             // A later transaction of the publisher shows that these events have arrived.
             Err(NodeError::Forwarded(it)) if it.code() == NativeCode::ProducerFenced => Ok(()),
             appended => appended.map(drop).map_err(|error| error.to_string()),
         })
     }
 
-    /// Returns the home of a shard and its address there, if that is another region.
-    pub(crate) fn foreign_home(&self, shard: ShardId) -> Option<(RegionId, Address)> {
-        let (me, catalog) = (self.this_region()?, self.catalog.borrow());
-        let topic = catalog.topic_by_id(shard.topic_id)?;
-        let stream = catalog.stream_of(topic)?;
-        let home = stream.writer_of(shard.number).filter(|home| *home != me)?;
-        Some((home, Address { topic: topic.name.clone(), stream: stream.id, number: shard.number }))
-    }
-
     /// Executes a write at the home, and waits briefly until this region's copy shows it.
     pub(crate) async fn write_at_home(
-        self: &Rc<Self>,
-        home: RegionId,
-        address: Address,
+        &self,
+        shard: ShardId,
         request: Request,
     ) -> Result<Response, Error> {
+        let (home, address) = foreign_home(&self.core, shard).ok_or(ErrorKind::UnknownShard)?;
         if request.membership.is_some() {
-            let (home, topic) = (self.catalog.borrow().regions().map.name_of(home), address.topic);
+            let (home, topic) =
+                (self.core.catalog.borrow().regions().map.name_of(home), address.topic);
             let message = format!(
                 "a transaction writes to {topic} only in its home region, {home}, and not in \
                  quorum mode"
@@ -87,8 +86,17 @@ impl Core {
         }
         if let Ok(Response::Written(written)) = &mut result {
             // The client's next read would wait for a time of the home's clock, if that is ahead.
-            written.time = written.time.min(self.cluster_time());
+            written.time = written.time.min(self.core.cluster_time());
         }
         result
     }
+}
+
+/// Returns the home of a shard and its address there, if that is another region.
+pub(crate) fn foreign_home(core: &Core, shard: ShardId) -> Option<(RegionId, Address)> {
+    let (me, catalog) = (core.this_region()?, core.catalog.borrow());
+    let topic = catalog.topic_by_id(shard.topic_id)?;
+    let stream = catalog.stream_of(topic)?;
+    let home = stream.writer_of(shard.number).filter(|home| *home != me)?;
+    Some((home, Address { topic: topic.name.clone(), stream: stream.id, number: shard.number }))
 }

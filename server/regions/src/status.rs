@@ -1,7 +1,9 @@
 //! Reports on the regions as this one sees them: contact, lag and problems.
 
-use super::messages::{Address, PartitionCall, Progress, Result, caller, unavailable};
-use crate::core::Core;
+use crate::{
+    Regions,
+    messages::{Address, PartitionCall, Progress, Result, caller, unavailable},
+};
 use millpond_metadata::catalog::{
     CatalogError,
     regions::{RegionId, RegionMap, Stream},
@@ -9,7 +11,8 @@ use millpond_metadata::catalog::{
 use millpond_partition::{Partition, regional::Role};
 use millpond_router::concurrent::try_join_all;
 use millpond_runtime::{CoreId, Nanos, Offset, Rt, rt::timeout};
-use std::{collections::BTreeMap, rc::Rc, time::Duration};
+use millpond_telemetry::metrics::{PeerRegionSnapshot, RegionSnapshot};
+use std::{collections::BTreeMap, time::Duration};
 
 const MILLISECOND: Nanos = 1_000_000;
 /// The lag below which a region counts as having the history.
@@ -97,28 +100,28 @@ fn add_lags(sums: &mut BTreeMap<RegionId, Lag>, progress: &Progress) {
     }
 }
 
-impl Core {
+impl Regions {
     /// Returns the state of the regions. Callable from any core.
-    pub async fn region_status(self: &Rc<Self>) -> Result<RegionStatus> {
-        self.documents(&caller()).catch_up().await.map_err(unavailable)?;
-        let me = self.this_region();
-        let map = me.map(|_| self.catalog.borrow().regions().map.clone()).unwrap_or_default();
+    pub async fn status(&self) -> Result<RegionStatus> {
+        self.core.documents(&caller()).catch_up().await.map_err(unavailable)?;
+        let me = self.core.this_region();
+        let map = me.map(|_| self.core.catalog.borrow().regions().map.clone()).unwrap_or_default();
         let status_of = async |(name, stream): (&String, &Stream)| {
             Result::<_>::Ok((name.clone(), self.stream_status(name, stream).await))
         };
-        let streams = try_join_all(&self.rt, map.streams.iter().map(status_of)).await?;
+        let streams = try_join_all(&self.core.rt, map.streams.iter().map(status_of)).await?;
         Ok(RegionStatus {
             me,
-            has_lease: self.has_region_lease(),
+            has_lease: self.core.home.has_lease(&self.core),
             contacts: self.other_regions().into_iter().map(|id| (id, self.contact(id))).collect(),
             streams: streams.into_iter().collect(),
             map,
         })
     }
 
-    async fn stream_status(self: &Rc<Self>, name: &str, stream: &Stream) -> StreamStatus {
+    async fn stream_status(&self, name: &str, stream: &Stream) -> StreamStatus {
         let failed = |problem| StreamStatus { problem: Some(problem), ..StreamStatus::default() };
-        let planned = self.catalog.borrow().plan_copy(name, 0, 1);
+        let planned = self.core.catalog.borrow().plan_copy(name, 0, 1);
         match planned {
             Err(CatalogError::TopicExists { .. }) => {
                 return failed("a local topic has the name: delete it to get the copy".into());
@@ -126,7 +129,7 @@ impl Core {
             Err(error) => return failed(format!("the copy cannot be created: {error}")),
             Ok(_) => {}
         }
-        let all = timeout(&self.rt, TIMEOUT, self.progress_of_all(name, stream)).await;
+        let all = timeout(&self.core.rt, TIMEOUT, self.progress_of_all(name, stream)).await;
         match all.unwrap_or_else(|late| Err(unavailable(late))) {
             Ok(all) => {
                 let mut lag = BTreeMap::new();
@@ -143,12 +146,12 @@ impl Core {
 
     /// Returns the metrics of this core.
     #[must_use]
-    pub fn region_metrics(&self) -> RegionMetrics {
-        if self.this_region().is_none() {
+    pub fn metrics(&self) -> RegionMetrics {
+        if self.core.this_region().is_none() {
             return RegionMetrics::default();
         }
         let (mut lags, mut stalled) = (BTreeMap::new(), 0);
-        for route in self.partitions.replicated_topics().iter().filter_map(|it| self.route(it)) {
+        for route in self.core.replicated_topics().iter().filter_map(|it| self.core.route(it)) {
             let owned = route.partitions.iter().filter_map(|place| place.here.as_ref());
             for partition in owned.filter(|partition| partition.serves().is_ok()) {
                 stalled += u64::from(partition.regional.problem().is_some());
@@ -157,10 +160,10 @@ impl Core {
                     .for_each(|role| add_lags(&mut lags, &self.progress_of(partition, role)));
             }
         }
-        let catalog = self.catalog.borrow();
+        let catalog = self.core.catalog.borrow();
         let is_missing =
             |name: &&String| catalog.topic(name).and_then(|it| catalog.stream_of(it)).is_none();
-        if self.id() == CoreId(0) {
+        if self.core.id() == CoreId(0) {
             stalled += catalog.regions().map.streams.keys().filter(is_missing).count() as u64;
         }
         let metric = |id| RegionMetric {
@@ -171,19 +174,44 @@ impl Core {
             received_bytes: self.contacts.get(id).received_bytes,
         };
         RegionMetrics {
-            has_lease: self.has_region_lease(),
+            has_lease: self.core.home.has_lease(&self.core),
             conflicts: self.contacts.conflicts.get(),
             stalled,
             regions: self.other_regions().into_iter().map(metric).collect(),
         }
     }
 
+    /// Returns the report of this core for monitoring; `None` if the cluster is not a region.
+    pub(crate) fn snapshot(&self) -> Option<RegionSnapshot> {
+        let catalog = self.core.catalog.borrow();
+        catalog.regions().me()?;
+        let RegionMetrics { has_lease, conflicts, stalled, regions } = self.metrics();
+        let peers = regions.into_iter().map(|it| PeerRegionSnapshot {
+            name: it.name,
+            is_reachable: it.contact.is_reachable,
+            is_lost: it.is_lost,
+            round_trip_ms: it.contact.round_trip_ms.unwrap_or(0),
+            lag_records: it.lag.records,
+            lag_ms: it.lag.ms,
+            received_bytes: it.received_bytes,
+        });
+        let topics = catalog.regions().map.streams.keys().filter(|_| self.core.rt.core().0 == 0);
+        Some(RegionSnapshot {
+            has_lease,
+            conflicts,
+            stalled,
+            peers: peers.collect(),
+            problem: self.health(None).err(),
+            topics: topics.map(|name| (name.clone(), self.health(Some(name)).err())).collect(),
+        })
+    }
+
     /// Fails if clients should prefer another region: for anything, or for writes to one topic.
-    pub fn region_health(&self, topic: Option<&str>) -> Result<(), String> {
-        let catalog = self.catalog.borrow();
-        let (map, me) = (&catalog.regions().map, self.this_region());
+    pub fn health(&self, topic: Option<&str>) -> Result<(), String> {
+        let catalog = self.core.catalog.borrow();
+        let (map, me) = (&catalog.regions().map, self.core.this_region());
         let me = me.ok_or("this cluster is not a region")?;
-        if !map.is_live(me) || !self.has_region_lease() {
+        if !map.is_live(me) || !self.core.home.has_lease(&self.core) {
             return Err("this region has no contact with a majority of the regions".into());
         }
         let Some(topic) = topic else { return Ok(()) };
@@ -197,7 +225,7 @@ impl Core {
     }
 
     fn contact(&self, region: RegionId) -> Contact {
-        let (peer, now) = (self.contacts.get(region), self.rt.mono());
+        let (peer, now) = (self.contacts.get(region), self.core.rt.mono());
         Contact {
             is_reachable: peer.is_reachable(now),
             silent_ms: peer.silence(now) / MILLISECOND,
@@ -206,18 +234,18 @@ impl Core {
     }
 
     /// Returns the progress of each partition of a topic in this region.
-    pub(super) async fn progress_of_all(
-        self: &Rc<Self>,
+    pub(crate) async fn progress_of_all(
+        &self,
         name: &str,
         stream: &Stream,
     ) -> Result<Vec<Progress>> {
-        let me = self.this_region().ok_or_else(|| unavailable("this region was removed"))?;
+        let me = self.core.this_region().ok_or_else(|| unavailable("this region was removed"))?;
         self.progress_in(me, name, stream).await
     }
 
     /// Returns the progress of each partition of a topic in any region.
-    pub(super) async fn progress_in(
-        self: &Rc<Self>,
+    pub(crate) async fn progress_in(
+        &self,
         region: RegionId,
         name: &str,
         stream: &Stream,
@@ -226,12 +254,12 @@ impl Core {
             let address = Address { topic: name.to_owned(), stream: stream.id, number };
             self.call_region(region, address.call(PartitionCall::Progress)).await?.decode()
         };
-        try_join_all(&self.rt, (0..stream.partitions()).map(ask)).await
+        try_join_all(&self.core.rt, (0..stream.partitions()).map(ask)).await
     }
 
     /// Returns the progress of a partition that this core leads.
-    pub(super) fn progress_of(&self, partition: &Partition, role: &Role) -> Progress {
-        let (regional, now) = (&partition.regional, self.rt.mono());
+    pub(crate) fn progress_of(&self, partition: &Partition, role: &Role) -> Progress {
+        let (regional, now) = (&partition.regional, self.core.rt.mono());
         let received = |peer: &RegionId| regional.receipt(*peer).map_or(Offset(0), |it| it.end);
         let mut progress = Progress {
             revision: role.revision,

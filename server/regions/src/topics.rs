@@ -3,7 +3,7 @@
 //! Only one region ever writes an offset, so a copy can continue from any region that has the
 //! records. Offsets that a copy does not get are taken by empty batches.
 
-use super::{
+use crate::{
     messages::{Result, unavailable, unpack},
     worker::Worker,
 };
@@ -17,7 +17,7 @@ use millpond_runtime::{Offset, Rt};
 
 impl Worker {
     /// Plays the role of a plain topic's partition. Returns once nothing is left to do in it.
-    pub(super) async fn run_topic(&self) {
+    pub(crate) async fn run_topic(&self) {
         self.persist(async || self.pass_gaps().await).await;
         zip(self.copy_or_open(), self.withdraw_retried()).await;
     }
@@ -40,7 +40,7 @@ impl Worker {
     fn source(&self) -> Result<RegionId> {
         let (now, peers) = (self.core.rt.mono(), self.role.peers.iter().copied());
         let reachable =
-            Vec::from_iter(peers.filter(|id| self.core.contacts.get(*id).is_reachable(now)));
+            Vec::from_iter(peers.filter(|id| self.regions.contacts.get(*id).is_reachable(now)));
         let any = || reachable.get((self.core.rt.rand() as usize).checked_rem(reachable.len())?);
         let writer = self.role.writer.filter(|writer| reachable.contains(writer));
         writer.or_else(|| any().copied()).ok_or_else(|| unavailable("no other region is reachable"))
@@ -75,7 +75,7 @@ impl Worker {
                 return Err(unavailable("a transaction is still open"));
             }
             let record =
-                async |batch: &Bytes| self.core.record_unreplicated(&self.role, batch).await;
+                async |batch: &Bytes| self.regions.record_unreplicated(&self.role, batch).await;
             self.for_each_batch(gap.start..end, record).await?;
             self.append_at(gap.end, None).await?;
         }

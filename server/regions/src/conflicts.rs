@@ -3,8 +3,10 @@
 //! The `_id` of a conflict follows from the write that has lost, and from the winner if the policy
 //! can discard parts of that too. So recording it again, or in several regions, leaves one document.
 
-use super::messages::{Result, caller, unavailable};
-use crate::core::Core;
+use crate::{
+    Regions,
+    messages::{Result, caller, unavailable},
+};
 use bytes::Bytes;
 use millpond_batch::{DecompressLimits, Header, Record, records};
 use millpond_bson::{DEPTH_MAX, Document, DocumentBuilder, Timestamp, Value, doc, key};
@@ -20,16 +22,15 @@ use millpond_shard::{
     Action, Modify, Statement, Write,
     version::{Conflict, Policy, Versioned},
 };
-use std::rc::Rc;
 
 /// The largest conflict that is one document, and the size of a larger one's parts.
 const PART_BYTES: usize = 4 << 20;
 
-impl Core {
+impl Regions {
     /// Makes the conflict of the document with this `{_id: ...}` durable. `refusal` is the error of
     /// the index that does not take the loser, if that is the cause.
-    pub(super) async fn record_conflict(
-        self: &Rc<Self>,
+    pub(crate) async fn record_conflict(
+        &self,
         role: &Role,
         policy: &Policy,
         id: &Document,
@@ -47,7 +48,7 @@ impl Core {
         let name = format!("{}/{:016x}", role.topic, u64::from_le_bytes(fingerprint(&write)));
         let side = |it: &Versioned| {
             let stamp = it.version.stamp;
-            let region = self.catalog.borrow().regions().map.name_of(stamp.region);
+            let region = self.core.catalog.borrow().regions().map.name_of(stamp.region);
             doc! {"region": region, "time": Timestamp::from(stamp.time), "document": it.document.as_ref()}
         };
         let fields = Vec::from_iter(fields.into_iter().map(Value::from));
@@ -61,11 +62,7 @@ impl Core {
     }
 
     /// Makes a conflict of each record of a batch that a failover has skipped.
-    pub(super) async fn record_unreplicated(
-        self: &Rc<Self>,
-        role: &Role,
-        batch: &Bytes,
-    ) -> Result<()> {
+    pub(crate) async fn record_unreplicated(&self, role: &Role, batch: &Bytes) -> Result<()> {
         let (mut documents, mut count) = (Vec::new(), 0);
         let header = Header::parse(batch).map_err(unavailable)?;
         for record in records(batch, DecompressLimits::default()).map_err(unavailable)? {
@@ -74,17 +71,13 @@ impl Core {
             let details = doc! {"record": describe(role.number, &record)};
             documents.extend(self.documents_of(role, &name, "unreplicated", &details));
             count += 1;
-            self.rt.yield_if_needed().await;
+            self.core.rt.yield_if_needed().await;
         }
         self.insert_conflicts(count, documents).await
     }
 
     /// Deletes the conflicts of a skipped batch, unless an operator has applied them.
-    pub(super) async fn withdraw_unreplicated(
-        self: &Rc<Self>,
-        role: &Role,
-        batch: &Header,
-    ) -> Result<()> {
+    pub(crate) async fn withdraw_unreplicated(&self, role: &Role, batch: &Header) -> Result<()> {
         let mut statements = Vec::new();
         for offset in batch.base_offset..batch.base_offset.saturating_add(batch.count.into()) {
             // The range has the conflict and its parts: `0` is the character after `/`.
@@ -92,7 +85,7 @@ impl Core {
             let ids = doc! {"$gte": &name, "$lt": format!("{name}0")};
             let filter = doc! {"_id": ids, "state": {"$ne": "applied"}};
             statements.push(Modify { multi: true, ..Modify::new(filter, Action::Delete) }.into());
-            self.rt.yield_if_needed().await;
+            self.core.rt.yield_if_needed().await;
         }
         self.write_conflicts(statements).await.map(drop)
     }
@@ -109,8 +102,8 @@ impl Core {
             "_id": name,
             "topic": &role.topic,
             "kind": kind,
-            "detectedIn": self.catalog.borrow().regions().map.name_of(role.me),
-            "detectedAt": Value::DateTime(self.record_ms()),
+            "detectedIn": self.core.catalog.borrow().regions().map.name_of(role.me),
+            "detectedAt": Value::DateTime(self.core.record_ms()),
             "state": "open",
         };
         let whole = joined(&head, details);
@@ -127,7 +120,7 @@ impl Core {
         all
     }
 
-    async fn insert_conflicts(self: &Rc<Self>, count: u64, documents: Vec<Document>) -> Result<()> {
+    async fn insert_conflicts(&self, count: u64, documents: Vec<Document>) -> Result<()> {
         let new =
             self.write_conflicts(documents.into_iter().map(Statement::Insert).collect()).await?;
         self.contacts.conflicts.update(|all| all + new.min(count));
@@ -135,10 +128,10 @@ impl Core {
     }
 
     /// Returns the number of documents that the statements have changed.
-    async fn write_conflicts(self: &Rc<Self>, statements: Vec<Statement>) -> Result<u64> {
+    async fn write_conflicts(&self, statements: Vec<Statement>) -> Result<u64> {
         let (caller, namespace) = (caller(), Namespace::parse(CONFLICTS).map_err(unavailable)?);
         let write = Write { statements, ..Write::default() };
-        let written = Box::pin(self.documents(&caller).write(&namespace, write, false)).await;
+        let written = Box::pin(self.core.documents(&caller).write(&namespace, write, false)).await;
         let failed = |why: &dyn std::fmt::Display| {
             unavailable(format_args!("cannot record a conflict: {why}"))
         };
@@ -151,7 +144,7 @@ impl Core {
 }
 
 /// Whether another home would recognise a retry of the batch.
-pub(super) fn is_retriable(batch: &Header) -> bool {
+pub(crate) fn is_retriable(batch: &Header) -> bool {
     batch.is_idempotent() && !batch.is_transactional()
 }
 
@@ -169,7 +162,7 @@ fn name_of_record(role: &Role, batch: &Header, offset: u64) -> String {
 }
 
 /// Returns the first error of a statement, unless that has only found its document to exist.
-pub(super) fn first_error(written: &Written) -> Option<&Error> {
+pub(crate) fn first_error(written: &Written) -> Option<&Error> {
     let mut errors = written.outcomes.iter().filter_map(|outcome| outcome.error.as_deref());
     errors.find(|error| error.code != Code::DUPLICATE_KEY)
 }

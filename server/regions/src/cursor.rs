@@ -3,7 +3,7 @@
 //! It is a document of [`PROGRESS`], and is saved only from time to time: reading a part of the log
 //! again must have no effect.
 
-use super::{
+use crate::{
     conflicts::first_error,
     messages::{Result, caller, unavailable},
     worker::Worker,
@@ -20,21 +20,21 @@ pub const PROGRESS: &str = "config.regionProgress";
 const SAVE_NS: Nanos = 2_000_000_000;
 
 /// The position in the log that a partition has in one region.
-pub(super) struct Cursor {
-    pub(super) source: RegionId,
-    pub(super) next: Offset,
+pub(crate) struct Cursor {
+    pub(crate) source: RegionId,
+    pub(crate) next: Offset,
     saved: Offset,
     saved_at: Nanos,
 }
 
 impl Worker {
-    pub(super) async fn load_cursor(&self, source: RegionId) -> Cursor {
+    pub(crate) async fn load_cursor(&self, source: RegionId) -> Cursor {
         let next = self.persist(async || self.load_position(source).await).await;
         Cursor { source, next, saved: next, saved_at: self.core.rt.mono() }
     }
 
     /// Saves a position if that is due.
-    pub(super) fn save_cursor(&self, cursor: &mut Cursor) {
+    pub(crate) fn save_cursor(&self, cursor: &mut Cursor) {
         let now = self.core.rt.mono();
         if cursor.next > cursor.saved && now >= cursor.saved_at + SAVE_NS {
             // A task of its own does not delay the next read, and outlives this role.

@@ -1,6 +1,6 @@
 //! Merges the logs that a shard has in the other regions, and copies the indexes of its home.
 
-use super::{
+use crate::{
     cursor::Cursor,
     messages::{Call, Result, caller, unavailable, unpack},
     worker::Worker,
@@ -23,7 +23,7 @@ const INDEXES_POLL: Duration = Duration::from_secs(1);
 
 impl Worker {
     /// Plays the role of a shard. Returns once nothing is left to do in it.
-    pub(super) async fn run_shard(&self) {
+    pub(crate) async fn run_shard(&self) {
         if let Some(former) = self.former_home() {
             return self.take_over(former, async |source| _ = self.drain(source).await).await;
         }
@@ -68,7 +68,7 @@ impl Worker {
     /// Merges one page. Returns whether it was the last of a takeover.
     async fn merge_page(&self, cursor: &mut Cursor, is_takeover: bool) -> Result<bool> {
         // The status reports a region that is unreachable once, and not for each shard.
-        while !self.core.contacts.get(cursor.source).is_reachable(self.core.rt.mono()) {
+        while !self.regions.contacts.get(cursor.source).is_reachable(self.core.rt.mono()) {
             self.core.rt.sleep(REACHABLE_POLL).await;
         }
         let (page, _memory) = self.pull(cursor.source, cursor.next, is_takeover).await?;
@@ -77,7 +77,7 @@ impl Worker {
             let policy = self.partition.regional.policy();
             let record = async |id: &Document, conflict, refusal| {
                 let recorded =
-                    self.core.record_conflict(&self.role, &policy, id, conflict, refusal).await;
+                    self.regions.record_conflict(&self.role, &policy, id, conflict, refusal).await;
                 recorded.map_err(|failure| ErrorKind::Unavailable(failure.message))
             };
             let shard = self
@@ -118,10 +118,10 @@ impl Worker {
         let (core, caller) = (&self.core, caller());
         let topic =
             core.catalog.borrow().topic(&self.role.topic).and_then(|it| it.collection.clone());
-        let is_reachable = core.contacts.get(self.role.home).is_reachable(core.rt.mono());
+        let is_reachable = self.regions.contacts.get(self.role.home).is_reachable(core.rt.mono());
         let Some(collection) = topic.filter(|_| is_reachable) else { return Ok(()) };
         let call = Call::Indexes(collection.namespace.to_string());
-        let specs = core.call_region(self.role.home, call).await?.decode()?;
+        let specs = self.regions.call_region(self.role.home, call).await?.decode()?;
         self.check_current()?;
         core.documents(&caller)
             .adopt_indexes(&collection.namespace, specs)

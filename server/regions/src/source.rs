@@ -1,12 +1,15 @@
 //! Reads a page of a log for another region. Only committed records leave a region.
 
-use super::messages::{Page, Pull, Reply, Result, pack, unavailable};
-use crate::core::Core;
+use crate::{
+    Regions,
+    messages::{Page, Pull, Reply, Result, pack, unavailable},
+};
 use bytes::Bytes;
 use futures_lite::future::or;
 use millpond_batch::{DecompressLimits, Header, records};
 use millpond_log::{Aborted, ReadOut};
 use millpond_metadata::catalog::regions::RegionId;
+use millpond_node::Core;
 use millpond_partition::{Partition, regional::Role};
 use millpond_runtime::{Offset, Rt, Runtime, rt::timeout};
 use millpond_shard::{proto, record::Change, shipping::Shipped};
@@ -20,8 +23,8 @@ const PAGE_BYTES: usize = 2 << 20;
 const WAIT: Duration = Duration::from_secs(2);
 
 /// Responds to a pull of the region `to`.
-pub(super) async fn read(
-    core: &Core,
+pub(crate) async fn read(
+    Regions { core, contacts }: &Regions,
     partition: &Partition,
     role: &Rc<Role>,
     to: RegionId,
@@ -46,7 +49,7 @@ pub(super) async fn read(
         let state = partition.state()?;
         partition.regional.note_growth(to, state.high_watermark, core.rt.mono());
     }
-    let mut permit = core.contacts.pages.take(PAGE_BYTES).await;
+    let mut permit = contacts.pages.take(PAGE_BYTES).await;
     let state = partition.state()?;
     let start = from.max(state.start_offset);
     let mut read = ReadOut { batches: Vec::new(), next: start };
@@ -69,7 +72,7 @@ pub(super) async fn read(
         return Err(unavailable("a producer's transaction is still open in the former home"));
     }
     let body = proto::encode(&Page { packed, start: state.start_offset, next, is_last });
-    core.contacts.pages.shrink(&mut permit, body.len().min(PAGE_BYTES));
+    contacts.pages.shrink(&mut permit, body.len().min(PAGE_BYTES));
     Ok(Reply { body, permit: Some(permit) })
 }
 
@@ -95,7 +98,7 @@ fn may_grow(partition: &Partition, role: &Role, next: Offset) -> Result<bool> {
 }
 
 /// Whether a batch has records that a `read_committed` consumer receives.
-pub(super) fn is_visible(batch: &Bytes, aborted: &[Aborted]) -> bool {
+pub(crate) fn is_visible(batch: &Bytes, aborted: &[Aborted]) -> bool {
     Header::parse(batch).is_ok_and(|header| {
         let is_aborted = aborted.iter().any(|it| it.contains(&header));
         header.count > 0 && !header.is_control() && !is_aborted

@@ -1,21 +1,19 @@
-//! Executes a call on the core that [`super::transport`] has brought it to.
+//! Executes a call on the core that [`crate::transport`] has brought it to.
 
-use super::{
+use crate::{
+    Regions,
     messages::{
         Address, Appended, Beat, Call, Envelope, PartitionCall, Reply, Result, caller, refused,
         unavailable,
     },
     source,
 };
-use crate::{
-    core::{Core, append_queues::Checked},
-    meta::Change,
-};
 use bytes::Bytes;
 use millpond_metadata::catalog::{
     Namespace,
     regions::{self, RegionId},
 };
+use millpond_node::meta::Change;
 use millpond_partition::{Partition, Produced, failure::not_owner, regional::Role};
 use millpond_runtime::{Rt, rt::timeout};
 use millpond_shard::{ErrorKind, Operation, Request};
@@ -24,19 +22,20 @@ use std::{rc::Rc, time::Duration};
 /// How long a forwarded write waits until its own region shows it.
 const MERGED_WAIT: Duration = Duration::from_secs(2);
 
-impl Core {
-    pub(super) async fn execute_for_region(self: &Rc<Self>, envelope: Envelope) -> Result<Reply> {
+impl Regions {
+    pub(crate) async fn execute_for_region(&self, envelope: Envelope) -> Result<Reply> {
         let Envelope { map_id, from, to_cluster, call } = envelope;
-        if to_cluster.is_some_and(|cluster| cluster != self.identity.cluster_id) {
+        if to_cluster.is_some_and(|cluster| cluster != self.core.identity.cluster_id) {
             return Err(unavailable("another cluster has the address of the region"));
         }
-        let (caller, own_map_id) = (caller(), self.this_region().map(|_| self.region_map_id()));
-        let documents = self.documents(&caller);
+        let (caller, own_map_id) =
+            (caller(), self.core.this_region().map(|_| self.region_map_id()));
+        let documents = self.core.documents(&caller);
         match call {
-            Call::Identify => Ok(Reply::of(&(self.identity.cluster_id, own_map_id))),
+            Call::Identify => Ok(Reply::of(&(self.core.identity.cluster_id, own_map_id))),
             Call::Vote(vote) => {
-                self.change(Change::Vote(regions::decode(&vote).map_err(refused)?)).await?;
-                Ok(Reply::of(&regions::encode(self.catalog.borrow().regions())))
+                self.core.change(Change::Vote(regions::decode(&vote).map_err(refused)?)).await?;
+                Ok(Reply::of(&regions::encode(self.core.catalog.borrow().regions())))
             }
             Call::Heartbeat { version, wants_map } => {
                 // A node that is cut off from its cluster does not speak for the region.
@@ -45,7 +44,7 @@ impl Core {
             }
             Call::HasTopic(name) => {
                 documents.catch_up().await.map_err(unavailable)?;
-                Ok(Reply::of(&self.route(&name).is_some_and(|route| !route.provisional)))
+                Ok(Reply::of(&self.core.route(&name).is_some_and(|route| !route.provisional)))
             }
             _ if !self.is_fellow(map_id, from) => Err(unavailable("the sender is not a region")),
             Call::Indexes(name) => {
@@ -57,7 +56,7 @@ impl Core {
             }
             Call::ImportOffsets(group, positions) => {
                 let offsets = positions.into_iter().map(Into::into).collect();
-                self.import_offsets(&group, offsets).await.map(|done| Reply::of(&done))
+                self.core.import_offsets(&group, offsets).await.map(|done| Reply::of(&done))
             }
             Call::Partition(address, call) => {
                 Box::pin(self.execute_at_partition(from, &address, *call)).await
@@ -66,26 +65,26 @@ impl Core {
     }
 
     fn region_map_id(&self) -> u64 {
-        self.catalog.borrow().regions().map.id
+        self.core.catalog.borrow().regions().map.id
     }
 
     /// Whether a sender is a member of this cluster's set of regions.
     fn is_fellow(&self, map_id: u64, from: RegionId) -> bool {
         self.region_map_id() == map_id
-            && self.catalog.borrow().regions().map.regions.contains_key(&from)
+            && self.core.catalog.borrow().regions().map.regions.contains_key(&from)
     }
 
     /// Returns the response to a heartbeat, with the map if that is newer than `known`.
     fn beat(&self, map_id: u64, known: Option<u64>) -> Beat {
-        let catalog = self.catalog.borrow();
+        let catalog = self.core.catalog.borrow();
         let map = &catalog.regions().map;
         let version = if map.id == map_id { map.version } else { 0 };
         let map = known.filter(|known| *known < version).map(|_| regions::encode(map));
-        Beat { version, suspects: self.contacts.suspects(self.rt.mono()), map }
+        Beat { version, suspects: self.contacts.suspects(self.core.rt.mono()), map }
     }
 
     async fn execute_at_partition(
-        self: &Rc<Self>,
+        &self,
         from: RegionId,
         address: &Address,
         call: PartitionCall,
@@ -97,7 +96,7 @@ impl Core {
                 Ok(Reply::of(&self.append_for_region(&partition, batch, synced, may_skip).await?))
             }
             PartitionCall::Write(request @ Request { operation: Operation::Write(_), .. }) => {
-                let mut result = self.execute_on_shard(partition.group, request).await;
+                let mut result = self.core.execute_on_shard(partition.group, request).await;
                 if let Err(error) = &mut result
                     && matches!(error.kind, ErrorKind::NotLeader(_))
                 {
@@ -108,7 +107,7 @@ impl Core {
             }
             PartitionCall::AwaitMerged(source, end) => {
                 let merged = partition.regional.await_merged(&role, source, end);
-                Ok(Reply::of(&timeout(&self.rt, MERGED_WAIT, merged).await.is_ok()))
+                Ok(Reply::of(&timeout(&self.core.rt, MERGED_WAIT, merged).await.is_ok()))
             }
             PartitionCall::Progress => Ok(Reply::of(&self.progress_of(&partition, &role))),
             _ => Err(refused("the call does not fit the kind of topic")),
@@ -117,7 +116,7 @@ impl Core {
 
     /// Returns a partition that this core leads, if it is the region's copy of the addressed one.
     fn led_partition(&self, address: &Address) -> Result<(Rc<Partition>, Rc<Role>)> {
-        let route = self.route(&address.topic);
+        let route = self.core.route(&address.topic);
         let place = route.as_ref().and_then(|route| route.partitions.get(address.number as usize));
         let partition =
             place.and_then(|place| place.here.clone()).ok_or_else(|| not_owner(None))?;
@@ -129,7 +128,7 @@ impl Core {
 
     /// Appends a batch that another node has validated.
     async fn append_for_region(
-        self: &Rc<Self>,
+        &self,
         partition: &Partition,
         batch: Bytes,
         synced: bool,
@@ -148,12 +147,10 @@ impl Core {
                 start_offset,
             });
         }
-        let checked = Checked { header, ended: None, may_skip };
-        let mut outcome =
-            self.append_in_order(partition.group, batch[..].into(), checked, synced).await;
-        outcome.wait().await;
-        let Produced { base_offset, duplicate, append_time_ms, start_offset } =
-            outcome.into_result()?;
+        let Produced { base_offset, duplicate, append_time_ms, start_offset } = self
+            .core
+            .accept_regional_append(partition.group, batch[..].into(), header, synced, may_skip)
+            .await?;
         Ok(Appended { base_offset, duplicate, append_time_ms, start_offset })
     }
 }

@@ -5,7 +5,7 @@
 //! them in the rest of its own log. If a later failover skips the retry too, the same region makes
 //! that a conflict.
 
-use super::{
+use crate::{
     conflicts::is_retriable,
     messages::{Result, unavailable},
     worker::Worker,
@@ -25,7 +25,7 @@ type InFlight = BTreeMap<i64, Vec<Header>>;
 impl Worker {
     /// Reads the log until no producer can retry a skipped batch, or retention has deleted them
     /// all.
-    pub(super) async fn withdraw_retried(&self) {
+    pub(crate) async fn withdraw_retried(&self) {
         let mut skipped = self.persist(async || self.last_skipped().await).await;
         let offsets = skipped.values().flatten().map(|batch| Offset(batch.base_offset));
         let Some((first, last)) = offsets.clone().min().zip(offsets.max()) else { return };
@@ -77,7 +77,7 @@ impl Worker {
             |old: &Header| old.base_offset < new.base_offset && old.producer_id != new.producer_id;
         let content = |it: &Header| (place(it), it.count, it.base_timestamp);
         for old in all.iter().filter(|old| is_earlier(old) && content(old) == content(&new)) {
-            self.core.withdraw_unreplicated(&self.role, old).await?;
+            self.regions.withdraw_unreplicated(&self.role, old).await?;
         }
         all.retain(|old| !is_earlier(old) || place(old) > place(&new));
         if all.is_empty() {

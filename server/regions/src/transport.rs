@@ -2,8 +2,10 @@
 //!
 //! Each call is attempted once. A failure with the code `MaybeDone` may have taken effect.
 
-use super::messages::{Call, Envelope, Reply, Result, unavailable};
-use crate::core::Core;
+use crate::{
+    Regions,
+    messages::{Call, Envelope, Reply, Result, unavailable},
+};
 use bytes::Bytes;
 use millpond_calls::{CallClass, CallError, Destination, Message};
 use millpond_coordinator::partition_of;
@@ -16,33 +18,30 @@ use millpond_runtime::{NodeId, Rt};
 use millpond_shard::proto;
 use millpond_wire::messages::{Code, Failure};
 use prost::Message as _;
-use std::{net::SocketAddr, rc::Rc};
+use std::net::SocketAddr;
 
 /// The nodes that are tried for one call: the cached leader, and those that it names.
 const HOPS_MAX: usize = 3;
 
-impl Core {
-    /// The id of this cluster's region, if it is one.
-    pub fn this_region(&self) -> Option<RegionId> {
-        self.catalog.borrow().regions().me()
-    }
-
+impl Regions {
     /// Calls a region, which may be this one.
-    pub(super) async fn call_region(self: &Rc<Self>, to: RegionId, call: Call) -> Result<Reply> {
-        let to_cluster = self.catalog.borrow().regions().map.regions.get(&to).map(|it| it.cluster);
+    pub(crate) async fn call_region(&self, to: RegionId, call: Call) -> Result<Reply> {
+        let to_cluster =
+            self.core.catalog.borrow().regions().map.regions.get(&to).map(|it| it.cluster);
         let envelope = Envelope { to_cluster, ..self.envelope(call) };
-        if self.this_region() == Some(to) {
+        if self.core.this_region() == Some(to) {
             return Box::pin(self.deliver(envelope)).await;
         }
         let turn = self.contacts.get(to).address;
-        let address = self.catalog.borrow().regions().map.regions.get(&to).and_then(|region| {
-            region.addresses.get(turn.checked_rem(region.addresses.len())?).copied()
-        });
+        let address =
+            self.core.catalog.borrow().regions().map.regions.get(&to).and_then(|region| {
+                region.addresses.get(turn.checked_rem(region.addresses.len())?).copied()
+            });
         let address = address.ok_or_else(|| unavailable("the region was removed"))?;
-        let delay = self.config.region_delay / 2 * u32::from(to.abs_diff(envelope.from));
+        let delay = self.core.config.region_delay / 2 * u32::from(to.abs_diff(envelope.from));
         let travel = async || {
             if !delay.is_zero() {
-                self.rt.sleep(delay).await;
+                self.core.rt.sleep(delay).await;
             }
         };
         travel().await;
@@ -57,20 +56,20 @@ impl Core {
     }
 
     /// Calls the cluster at an address, which need not be a region yet.
-    pub(super) async fn call_address(&self, address: SocketAddr, call: Call) -> Result<Reply> {
+    pub(crate) async fn call_address(&self, address: SocketAddr, call: Call) -> Result<Reply> {
         reply_of(self.send_abroad(address, &self.envelope(call)).await, &address)
     }
 
     /// Calls this cluster, which need not be a region.
-    pub(super) async fn call_here(self: &Rc<Self>, call: Call) -> Result<Reply> {
+    pub(crate) async fn call_here(&self, call: Call) -> Result<Reply> {
         Box::pin(self.deliver(self.envelope(call))).await
     }
 
     fn envelope(&self, call: Call) -> Envelope {
-        let map_id = self.catalog.borrow().regions().map.id;
+        let map_id = self.core.catalog.borrow().regions().map.id;
         Envelope {
             map_id,
-            from: self.this_region().unwrap_or(RegionId::MAX),
+            from: self.core.this_region().unwrap_or(RegionId::MAX),
             to_cluster: None,
             call,
         }
@@ -79,12 +78,15 @@ impl Core {
     async fn send_abroad(&self, at: SocketAddr, envelope: &Envelope) -> Result<Message, CallError> {
         let node = NodeId(u64::from_le_bytes(fingerprint(&at.to_string())));
         let (to, class) = (Destination { node, log_dir: 0 }, envelope.call.classes().0);
-        self.contacts.links.call(&self.rt, to, class, || Some(at), proto::encode(envelope)).await
+        self.contacts
+            .links
+            .call(&self.core.rt, to, class, || Some(at), proto::encode(envelope))
+            .await
     }
 
     /// Returns the encoded response to a call of a class for regions, and its memory.
-    pub(crate) async fn respond_for_regions(
-        self: &Rc<Self>,
+    pub(crate) async fn respond(
+        &self,
         class: CallClass,
         request: Bytes,
     ) -> (Bytes, Option<MemoryPermit>) {
@@ -101,54 +103,55 @@ impl Core {
     }
 
     /// Executes a call in this cluster: at the leader of its partition, if it has one.
-    async fn deliver(self: &Rc<Self>, envelope: Envelope) -> Result<Reply> {
+    async fn deliver(&self, envelope: Envelope) -> Result<Reply> {
         let Some(place) = self.place_of(&envelope.call)? else {
             return self.execute_for_region(envelope).await;
         };
-        let mut node = self.leaders.leader_or_preferred(&place);
+        let mut node = self.core.leaders.leader_or_preferred(&place);
         let mut result = self.relay(node, &place, &envelope).await;
         for _ in 1..HOPS_MAX {
             match &result {
                 Err(it) if it.code() == Code::NotOwner && ![0, node.0].contains(&it.node_id) => {
                     node = NodeId(it.node_id);
-                    self.query_leaders([(place.group, place.nodes())].into());
+                    self.core.query_leaders([(place.group, place.nodes())].into());
                     result = self.relay(node, &place, &envelope).await;
                 }
                 _ => break,
             }
         }
         result.map_err(|failure| {
-            self.query_leaders([(place.group, place.nodes())].into());
+            self.core.query_leaders([(place.group, place.nodes())].into());
             // The number of a node means nothing to another region.
             if failure.code() == Code::NotOwner { unavailable(failure.message) } else { failure }
         })
     }
 
-    async fn relay(
-        self: &Rc<Self>,
-        node: NodeId,
-        place: &Partition,
-        envelope: &Envelope,
-    ) -> Result<Reply> {
-        if node.0 == self.identity.node_id {
+    async fn relay(&self, node: NodeId, place: &Partition, envelope: &Envelope) -> Result<Reply> {
+        if node.0 == self.core.identity.node_id {
             return self.execute_at_owner(envelope.clone()).await;
         }
         let (to, class) =
             (Destination { node, log_dir: place.log_dir.0 }, envelope.call.classes().1);
-        let address = || self.peers.address_of(node, to.log_dir);
+        let address = || self.core.peers.address_of(node, to.log_dir);
         let body = proto::encode(envelope);
-        let response = self.contacts.relays.call(&self.rt, to, class, address, body);
+        let response = self.contacts.relays.call(&self.core.rt, to, class, address, body);
         reply_of(response.await, &format_args!("node {node}"))
     }
 
-    async fn execute_at_owner(self: &Rc<Self>, envelope: Envelope) -> Result<Reply> {
-        let owner = self.place_of(&envelope.call)?.map_or(self.id(), |it| self.owner(it.log_dir));
-        self.watch_at(owner, |core| async move { core.execute_for_region(envelope).await }).await?
+    async fn execute_at_owner(&self, envelope: Envelope) -> Result<Reply> {
+        let owner =
+            self.place_of(&envelope.call)?.map_or(self.core.id(), |it| self.core.owner(it.log_dir));
+        self.core
+            .watch_at(
+                owner,
+                |core| async move { Self::of(&core).execute_for_region(envelope).await },
+            )
+            .await?
     }
 
     /// Returns the partition whose leader executes a call; `None` if any core can.
     fn place_of(&self, call: &Call) -> Result<Option<Partition>> {
-        let catalog = self.catalog.borrow();
+        let catalog = self.core.catalog.borrow();
         let (name, number) = match call {
             Call::Identify | Call::Heartbeat { .. } | Call::HasTopic(_) | Call::Indexes(_) => {
                 return Ok(None);

@@ -1,10 +1,10 @@
 //! Starts and stops the tasks of a core that is part of a region.
 
-use super::{
+use crate::{
+    Regions,
     messages::{Address, PartitionCall, Progress, caller, unavailable},
     worker::Worker,
 };
-use crate::core::Core;
 use futures_lite::future::or;
 use millpond_metadata::catalog::regions::Mode;
 use millpond_partition::{Partition, regional::Role};
@@ -21,49 +21,50 @@ const RECEIPTS_POLL: Duration = Duration::from_secs(5);
 /// The workers of a core. Dropping a sender stops its task.
 type Workers = BTreeMap<GroupId, (Rc<Worker>, oneshot::Sender<()>)>;
 
-impl Core {
+impl Regions {
     /// Starts the supervisor if the cluster is a region and it is not running.
-    pub(crate) fn start_regions(self: &Rc<Self>) {
-        if self.this_region().is_none() || self.contacts.is_supervised.replace(true) {
+    pub(crate) fn start(&self) {
+        if self.core.this_region().is_none() || self.contacts.is_supervised.replace(true) {
             return;
         }
-        let core = Rc::clone(self);
-        self.rt.spawn("supervise regions", SchedulingClass::Serve, async move {
+        let regions = self.clone();
+        self.core.rt.spawn("supervise regions", SchedulingClass::Serve, async move {
             let agent = async {
-                if core.id() == CoreId(0) {
-                    Box::pin(core.run_agent()).await;
+                if regions.core.id() == CoreId(0) {
+                    Box::pin(regions.run_agent()).await;
                 }
                 std::future::pending().await
             };
-            or(core.supervise(), or(agent, Box::pin(release_tombstones(&core)))).await;
-            core.contacts.is_supervised.set(false);
+            or(regions.supervise(), or(agent, Box::pin(release_tombstones(&regions)))).await;
+            regions.contacts.is_supervised.set(false);
         });
     }
 
-    async fn supervise(self: &Rc<Self>) {
+    async fn supervise(&self) {
         let mut workers = Workers::new();
-        while self.this_region().is_some() && !self.lifecycle.is_stopping() {
+        while self.core.this_region().is_some() && !self.core.lifecycle.is_stopping() {
             self.start_heartbeats();
             workers.retain(|_, (worker, _)| worker.is_current());
-            for topic in self.partitions.replicated_topics() {
+            for topic in self.core.replicated_topics() {
                 self.start_workers_of(&topic, &mut workers);
-                self.rt.yield_if_needed().await;
+                self.core.rt.yield_if_needed().await;
             }
-            self.rt.sleep(POLL).await;
+            self.core.rt.sleep(POLL).await;
         }
     }
 
-    fn start_workers_of(self: &Rc<Self>, topic: &str, workers: &mut Workers) {
-        let Some(route) = self.route(topic) else { return };
+    fn start_workers_of(&self, topic: &str, workers: &mut Workers) {
+        let Some(route) = self.core.route(topic) else { return };
         for partition in route.partitions.iter().filter_map(|place| place.here.as_ref()) {
             if !workers.contains_key(&partition.group)
                 && let (Ok(term), Some(role)) = (partition.serves(), partition.regional.role())
             {
-                let (core, partition) = (Rc::clone(self), Rc::clone(partition));
-                let worker = Rc::new(Worker { core, partition, role, term });
+                let (regions, partition) = (self.clone(), Rc::clone(partition));
+                let worker =
+                    Rc::new(Worker { core: Rc::clone(&self.core), regions, partition, role, term });
                 let (stop, stopped) = oneshot::channel();
                 workers.insert(worker.partition.group, (Rc::clone(&worker), stop));
-                self.rt.spawn("replicate a partition", SchedulingClass::Serve, async move {
+                self.core.rt.spawn("replicate a partition", SchedulingClass::Serve, async move {
                     or(async { drop(stopped.await) }, Box::pin(worker.run())).await;
                 });
             }
@@ -72,18 +73,20 @@ impl Core {
 }
 
 /// Lets the logs of collections forget the deletes that all other regions have. Never returns.
-async fn release_tombstones(core: &Rc<Core>) {
+async fn release_tombstones(regions: &Regions) {
+    let core = &regions.core;
     let release = async |shard: &Partition| {
         let role = shard.regional.role()?;
         let Role { topic, stream, number, .. } = Role::clone(&role);
-        let call = core.call_here(Address { topic, stream, number }.call(PartitionCall::Progress));
+        let call =
+            regions.call_here(Address { topic, stream, number }.call(PartitionCall::Progress));
         let progress: Progress =
             timeout(&core.rt, RECEIPTS_POLL, call).await.ok()?.ok()?.decode().ok()?;
         shard.regional.has_role(&role).then(|| shard.regional.set_received(progress.received))
     };
     loop {
         core.rt.sleep(RECEIPTS_POLL).await;
-        for topic in core.partitions.replicated_topics() {
+        for topic in core.replicated_topics() {
             let Some(route) = core.route(&topic).filter(|it| it.collection.is_some()) else {
                 continue;
             };

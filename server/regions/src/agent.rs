@@ -3,15 +3,18 @@
 //! Each duty compares the region map with what it finds, and keeps no state that another agent
 //! would need. Each has a loop of its own, so a slow one never delays a failover.
 
-use super::messages::{Progress, Result};
-use crate::{core::Core, meta::Change};
+use crate::{
+    Regions,
+    messages::{Progress, Result},
+};
 use futures_lite::future::{or, zip};
 use millpond_metadata::catalog::{
     META_GROUP,
     regions::{Definition, Edit, Mode, RegionId, RegionMap, Stream},
 };
+use millpond_node::meta::Change;
 use millpond_runtime::{Rt, rt::timeout};
-use std::{rc::Rc, time::Duration};
+use std::time::Duration;
 
 /// Intervals of the duties that writes wait for, and of the others.
 const URGENT: Duration = Duration::from_millis(50);
@@ -19,13 +22,13 @@ const ROUTINE: Duration = Duration::from_millis(500);
 /// How long the leaders of a topic's partitions may take to report their progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Core {
-    pub(super) fn is_agent(&self) -> bool {
-        self.partition(META_GROUP).is_some_and(|meta| meta.serves().is_ok())
+impl Regions {
+    pub(crate) fn is_agent(&self) -> bool {
+        self.core.partition(META_GROUP).is_some_and(|meta| meta.serves().is_ok())
     }
 
     /// Performs the duties whenever this core is the agent. Never returns.
-    pub(super) async fn run_agent(self: &Rc<Self>) {
+    pub(crate) async fn run_agent(&self) {
         let mut copied = None;
         let homes = or(
             self.duty("detect lost regions", URGENT, async || self.judge_regions().await),
@@ -39,14 +42,14 @@ impl Core {
     }
 
     /// Repeats a duty while this core is the agent.
-    pub(super) async fn duty(
+    pub(crate) async fn duty(
         &self,
         name: &str,
         pause: Duration,
         mut step: impl AsyncFnMut() -> Result<()>,
     ) {
         loop {
-            self.rt.sleep(pause).await;
+            self.core.rt.sleep(pause).await;
             if self.is_agent()
                 && let Err(failure) = Box::pin(step()).await
             {
@@ -57,15 +60,15 @@ impl Core {
 
     /// Returns the streams that `wanted` accepts.
     fn streams_where(&self, wanted: impl Fn(&Stream) -> bool) -> Vec<(String, Stream)> {
-        let catalog = self.catalog.borrow();
+        let catalog = self.core.catalog.borrow();
         let streams = catalog.regions().map.streams.iter().filter(|(_, stream)| wanted(stream));
         streams.map(|(name, stream)| (name.clone(), stream.clone())).collect()
     }
 
     /// Marks a region as lost once a majority suspects it, and as back once it responds here and no
     /// majority suspects it.
-    async fn judge_regions(self: &Rc<Self>) -> Result<()> {
-        let now = self.rt.mono();
+    async fn judge_regions(&self) -> Result<()> {
+        let now = self.core.rt.mono();
         let verdict = |map: &RegionMap, id| {
             let is_lost = self.contacts.accusers(id, now) >= map.majority();
             let is_news = is_lost == map.is_live(id);
@@ -75,8 +78,9 @@ impl Core {
         let found = self
             .other_regions()
             .into_iter()
-            .find_map(|id| verdict(&self.catalog.borrow().regions().map, id));
-        let Some((id, region, is_lost)) = found.filter(|_| self.has_region_lease()) else {
+            .find_map(|id| verdict(&self.core.catalog.borrow().regions().map, id));
+        let Some((id, region, is_lost)) = found.filter(|_| self.core.home.has_lease(&self.core))
+        else {
             return Ok(());
         };
         self.agree(&[Edit::SetLost(id, is_lost)], &[]).await?;
@@ -89,8 +93,8 @@ impl Core {
     }
 
     /// Ends the moves to this region whose partitions have all caught up.
-    async fn open_homes(self: &Rc<Self>) -> Result<()> {
-        let (me, mut edits) = (self.this_region(), Vec::new());
+    async fn open_homes(&self) -> Result<()> {
+        let (me, mut edits) = (self.core.this_region(), Vec::new());
         let moving = self.streams_where(|it| Some(it.home) == me && it.moving_from.is_some());
         for (name, stream) in &moving {
             let is_current = |it: &&Progress| it.revision == stream.revision();
@@ -110,33 +114,34 @@ impl Core {
     }
 
     /// Returns the progress of all partitions of a topic, or of none.
-    async fn progress_or_none(self: &Rc<Self>, name: &str, stream: &Stream) -> Vec<Progress> {
-        let all = timeout(&self.rt, PROGRESS_TIMEOUT, self.progress_of_all(name, stream)).await;
+    async fn progress_or_none(&self, name: &str, stream: &Stream) -> Vec<Progress> {
+        let all =
+            timeout(&self.core.rt, PROGRESS_TIMEOUT, self.progress_of_all(name, stream)).await;
         all.ok().and_then(Result::ok).unwrap_or_default()
     }
 
     /// Creates and updates this region's copies, unless that was done for this state of the catalog.
-    async fn update_copies(self: &Rc<Self>, done_for: &mut Option<u64>) -> Result<()> {
-        let version = self.catalog.version();
+    async fn update_copies(&self, done_for: &mut Option<u64>) -> Result<()> {
+        let version = self.core.catalog.version();
         if *done_for == Some(version) {
             return Ok(());
         }
         let mut result = Ok(());
         for (name, _) in self.streams_where(|_| true) {
             // The status reports a plan that fails.
-            if self.catalog.borrow().plan_copy(&name, 0, 1).is_ok_and(|plan| plan.changes()) {
-                result = result.and(self.change(Change::Copy(name)).await.map(drop));
+            if self.core.catalog.borrow().plan_copy(&name, 0, 1).is_ok_and(|plan| plan.changes()) {
+                result = result.and(self.core.change(Change::Copy(name)).await.map(drop));
             }
-            self.rt.yield_if_needed().await;
+            self.core.rt.yield_if_needed().await;
         }
         result.inspect(|()| *done_for = Some(version))
     }
 
     /// Publishes what has changed about the topics of this home: their definitions, whether a
     /// majority has their history, and which regions have caught up since a failover.
-    async fn publish(self: &Rc<Self>) -> Result<()> {
+    async fn publish(&self) -> Result<()> {
         let (me, regions, mut edits) =
-            (self.this_region(), self.other_regions().len() + 1, Vec::new());
+            (self.core.this_region(), self.other_regions().len() + 1, Vec::new());
         for (name, stream) in
             self.streams_where(|it| Some(it.home) == me && it.moving_from.is_none())
         {
@@ -145,7 +150,10 @@ impl Core {
             if !stream.is_seeded && self.has_seeded(&name, &stream, regions).await {
                 edits.push(Edit::Seeded(stream.id, regions));
             }
-            if stream.unsettled.iter().any(|id| self.contacts.get(*id).is_reachable(self.rt.mono()))
+            if stream
+                .unsettled
+                .iter()
+                .any(|id| self.contacts.get(*id).is_reachable(self.core.rt.mono()))
             {
                 let all = self.progress_or_none(&name, &stream).await;
                 let is_settled = |id: &&RegionId| {
@@ -161,12 +169,12 @@ impl Core {
     }
 
     fn local_definition(&self, name: &str) -> Option<Definition> {
-        let catalog = self.catalog.borrow();
+        let catalog = self.core.catalog.borrow();
         let topic = catalog.topic(name)?;
         Some(Definition::of(topic, catalog.stream_of(topic)?.definition.partitions))
     }
 
-    async fn has_seeded(self: &Rc<Self>, name: &str, stream: &Stream, regions: usize) -> bool {
+    async fn has_seeded(&self, name: &str, stream: &Stream, regions: usize) -> bool {
         if stream.mode == Mode::Active {
             return true;
         }

@@ -3,8 +3,10 @@
 //! The agent reads `__consumer_offsets` of the other regions. An offset that cannot be taken over
 //! yet waits in memory; a new agent reads the compacted logs from their start.
 
-use super::messages::{Call, GroupPage, GroupPosition, Result, unavailable};
-use crate::core::Core;
+use crate::{
+    Regions,
+    messages::{Call, GroupPage, GroupPosition, Result, unavailable},
+};
 use millpond_batch::{DecompressLimits, records};
 use millpond_coordinator::CommittedOffset;
 use millpond_metadata::catalog::{OFFSETS, regions::RegionId};
@@ -12,7 +14,7 @@ use millpond_partition::failure::not_owner;
 use millpond_router::concurrent::try_join_all;
 use millpond_runtime::{Offset, Rt, rt::timeout};
 use millpond_wire::messages::Position;
-use std::{cell::RefCell, collections::BTreeMap, convert::Infallible, rc::Rc, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, convert::Infallible, time::Duration};
 
 /// The pause between two rounds, and the time for one read.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -49,9 +51,9 @@ impl Reader {
     }
 }
 
-impl Core {
+impl Regions {
     /// Takes over the other regions' offsets whenever this core is the agent. Never returns.
-    pub(super) async fn follow_groups(self: &Rc<Self>) {
+    pub(crate) async fn follow_groups(&self) {
         let reader = RefCell::default();
         let round = async || {
             self.read_groups(&reader).await;
@@ -60,16 +62,16 @@ impl Core {
         self.duty("copy committed offsets", INTERVAL, round).await;
     }
 
-    async fn read_groups(self: &Rc<Self>, reader: &RefCell<Reader>) {
+    async fn read_groups(&self, reader: &RefCell<Reader>) {
         let (version, streams) = {
-            let catalog = self.catalog.borrow();
+            let catalog = self.core.catalog.borrow();
             let map = &catalog.regions().map;
             (map.version, Vec::from_iter(map.streams.values().map(|stream| stream.id)))
         };
         if reader.borrow().streams != streams {
             reader.replace(Reader { streams, ..Reader::default() });
         }
-        let (now, mut reads) = (self.rt.mono(), Vec::new());
+        let (now, mut reads) = (self.core.rt.mono(), Vec::new());
         for region in self.other_regions() {
             let next = reader.borrow().next.get(&region).cloned().unwrap_or(vec![Offset(0)]);
             if self.contacts.get(region).is_reachable(now) {
@@ -80,17 +82,17 @@ impl Core {
             let call = Call::ReadOffsets { number: number as u32, from, version };
             // The next round repeats a read that fails.
             if let Ok(Ok(reply)) =
-                timeout(&self.rt, READ_TIMEOUT, self.call_region(region, call)).await
+                timeout(&self.core.rt, READ_TIMEOUT, self.call_region(region, call)).await
                 && let Ok(page) = reply.decode()
             {
                 reader.borrow_mut().add(region, number, page);
             }
             Ok::<_, Infallible>(())
         };
-        let Ok(_) = try_join_all(&self.rt, reads.into_iter().map(read)).await;
+        let Ok(_) = try_join_all(&self.core.rt, reads.into_iter().map(read)).await;
     }
 
-    async fn import_groups(self: &Rc<Self>, reader: &RefCell<Reader>) -> Result<()> {
+    async fn import_groups(&self, reader: &RefCell<Reader>) -> Result<()> {
         let groups = Vec::from_iter(reader.borrow().waiting.keys().cloned());
         let import = async |group: String| {
             let all = Vec::from_iter(reader.borrow().waiting[&group].values().cloned());
@@ -104,20 +106,20 @@ impl Core {
             }
             Ok(())
         };
-        try_join_all(&self.rt, groups.into_iter().map(import)).await.map(drop)
+        try_join_all(&self.core.rt, groups.into_iter().map(import)).await.map(drop)
     }
 
     /// Reads the offsets of replicated topics from a partition that this core leads.
-    pub(super) async fn read_group_page(
+    pub(crate) async fn read_group_page(
         &self,
         number: u32,
         from: Offset,
         version: u64,
     ) -> Result<GroupPage> {
-        let route = self.route(OFFSETS).ok_or_else(|| not_owner(None))?;
+        let route = self.core.route(OFFSETS).ok_or_else(|| not_owner(None))?;
         let here = route.partitions.get(number as usize).and_then(|place| place.here.as_ref());
         let partition = here.ok_or_else(|| not_owner(None))?;
-        if self.catalog.borrow().regions().map.version < version {
+        if self.core.catalog.borrow().regions().map.version < version {
             return Err(unavailable("the region has an older map"));
         }
         let from = from.max(partition.state()?.start_offset);
@@ -128,19 +130,13 @@ impl Core {
                 let record = record.map_err(unavailable)?;
                 let key = record.key.unwrap_or_default();
                 let found = CommittedOffset::read(&key, record.value.as_deref());
-                let found = found.filter(|(_, topic_id)| self.is_replicated(*topic_id));
+                let found =
+                    found.filter(|(_, topic_id)| self.core.catalog.is_replicated(*topic_id));
                 positions.extend(found.map(|(offset, _)| GroupPosition::from(offset)));
             }
-            self.rt.yield_if_needed().await;
+            self.core.rt.yield_if_needed().await;
         }
         Ok(GroupPage { partitions: route.partitions.len() as u32, next: read.next, positions })
-    }
-
-    /// Whether a topic has the same offsets in all regions. That of a collection has not.
-    pub(crate) fn is_replicated(&self, topic_id: u64) -> bool {
-        let catalog = self.catalog.borrow();
-        let plain = catalog.topic_by_id(topic_id).filter(|topic| topic.collection.is_none());
-        plain.is_some_and(|topic| catalog.stream_of(topic).is_some())
     }
 }
 

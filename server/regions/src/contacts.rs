@@ -19,8 +19,6 @@ const LEASE_NS: Nanos = 2_000 * MILLISECOND;
 const SUSPECT_NS: Nanos = 2_500 * MILLISECOND;
 /// The silence after which a region counts as unreachable, so that records take a detour.
 const UNREACHABLE_NS: Nanos = 1_500 * MILLISECOND;
-/// How long batches wait for a move of their home before they are refused.
-const HOLD_NS: Nanos = 4_000 * MILLISECOND;
 
 /// What a core knows of one other region.
 #[derive(Clone, Debug, Default)]
@@ -58,37 +56,22 @@ pub(crate) struct Contacts {
     pub(crate) is_supervised: Cell<bool>,
     /// Memory for the pages that other regions pull.
     pub(crate) pages: Pool,
-    /// Memory for the batches that this core has forwarded. Their receiver needs another pool.
-    pub(crate) forwarded: Pool,
     /// The conflicts that this core has recorded.
     pub(crate) conflicts: Cell<u64>,
-    /// A version of the map, and the time until which batches wait for its moves.
-    hold: Cell<(u64, Nanos)>,
     peers: RefCell<BTreeMap<RegionId, Peer>>,
 }
 
 impl Contacts {
-    /// Divides `bytes` among pages that are unsent, received or relayed, and forwarded batches.
-    pub(super) fn new(cluster: u64, bytes: usize) -> Self {
+    /// Gives `pool_bytes` each to the pages that are unsent, received and relayed.
+    pub(crate) fn new(cluster: u64, pool_bytes: usize) -> Self {
         Self {
-            links: Links::new(0, bytes / 4),
-            relays: Links::new(cluster, bytes / 4),
+            links: Links::new(0, pool_bytes),
+            relays: Links::new(cluster, pool_bytes),
             is_supervised: Cell::new(false),
-            pages: Pool::new(bytes / 4),
-            forwarded: Pool::new(bytes / 4),
+            pages: Pool::new(pool_bytes),
             conflicts: Cell::new(0),
-            hold: Cell::default(),
             peers: RefCell::default(),
         }
-    }
-
-    /// Whether a batch still waits for a move in this version of the map. The wait blocks the other
-    /// topics of its connection, so all batches together wait at most [`HOLD_NS`].
-    pub(crate) fn may_hold(&self, map_version: u64, now: Nanos) -> bool {
-        if self.hold.get().0 != map_version {
-            self.hold.set((map_version, now + HOLD_NS));
-        }
-        now < self.hold.get().1
     }
 
     /// Begins to track a region, at one of its addresses. Returns false if it is tracked already.

@@ -22,22 +22,22 @@ const OFFLOADED_BYTES_MIN: usize = 64 << 10;
 /// Maximum size of a page after decompression: it ends with the batch that reaches its limit.
 const UNPACKED_BYTES_MAX: usize = 40 << 20;
 
-pub(super) type Result<T, E = Failure> = std::result::Result<T, E>;
+pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
 
 /// A call and its sender.
 #[derive(Clone, Debug)]
-pub(super) struct Envelope {
+pub(crate) struct Envelope {
     /// The id of the sender's region map.
-    pub(super) map_id: u64,
-    pub(super) from: RegionId,
+    pub(crate) map_id: u64,
+    pub(crate) from: RegionId,
     /// The cluster that it is for, if the sender knows it. Another may have taken its address.
-    pub(super) to_cluster: Option<u64>,
-    pub(super) call: Call,
+    pub(crate) to_cluster: Option<u64>,
+    pub(crate) call: Call,
 }
 
 /// A request to a region.
 #[derive(Clone, Debug)]
-pub(super) enum Call {
+pub(crate) enum Call {
     /// Returns the id of the cluster, and that of its region map if it is a member.
     Identify,
     /// Returns a [`Beat`].
@@ -60,14 +60,14 @@ pub(super) enum Call {
 /// A partition in any region: its topic, the id of its stream, and its number.
 #[derive(Clone, Debug)]
 pub(crate) struct Address {
-    pub(super) topic: String,
-    pub(super) stream: u64,
-    pub(super) number: u32,
+    pub(crate) topic: String,
+    pub(crate) stream: u64,
+    pub(crate) number: u32,
 }
 
 /// A request to the leader of a partition.
 #[derive(Clone, Debug)]
-pub(super) enum PartitionCall {
+pub(crate) enum PartitionCall {
     /// Returns a [`Page`].
     Pull(Pull),
     /// Appends a client's batch. Returns [`Appended`].
@@ -82,85 +82,85 @@ pub(super) enum PartitionCall {
 
 /// A read of a log. It also confirms that the sender has made all before `from` durable.
 #[derive(Clone, Debug)]
-pub(super) struct Pull {
+pub(crate) struct Pull {
     /// The revision of the sender's role, which must be that of the receiver's.
-    pub(super) revision: u64,
-    pub(super) from: Offset,
+    pub(crate) revision: u64,
+    pub(crate) from: Offset,
     /// Whether the sender is the new home, and needs to know where the writes of earlier homes end.
-    pub(super) is_takeover: bool,
+    pub(crate) is_takeover: bool,
     /// Why the sender's copy does not follow, if that has lasted.
-    pub(super) problem: Option<String>,
+    pub(crate) problem: Option<String>,
 }
 
 /// The response to a [`Pull`].
 #[derive(Clone, Debug)]
-pub(super) struct Page {
+pub(crate) struct Page {
     /// The result of [`pack`]: the batches of a plain topic, or the changes of a collection.
-    pub(super) packed: Bytes,
+    pub(crate) packed: Bytes,
     /// The log start offset.
-    pub(super) start: Offset,
-    pub(super) next: Offset,
+    pub(crate) start: Offset,
+    pub(crate) next: Offset,
     /// For a takeover: whether the region has no further writes of earlier homes.
-    pub(super) is_last: bool,
+    pub(crate) is_last: bool,
 }
 
 /// The response to a heartbeat.
 #[derive(Clone, Debug)]
-pub(super) struct Beat {
+pub(crate) struct Beat {
     /// The version of the region's map; 0 if it has not learned the sender's.
-    pub(super) version: u64,
-    pub(super) suspects: Vec<RegionId>,
+    pub(crate) version: u64,
+    pub(crate) suspects: Vec<RegionId>,
     /// The map as JSON, if it is newer and was requested.
-    pub(super) map: Option<Bytes>,
+    pub(crate) map: Option<Bytes>,
 }
 
 /// The fields of a [`Produced`](millpond_partition::Produced).
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Appended {
-    pub(super) base_offset: Offset,
-    pub(super) duplicate: bool,
-    pub(super) append_time_ms: Option<i64>,
-    pub(super) start_offset: Offset,
+pub(crate) struct Appended {
+    pub(crate) base_offset: Offset,
+    pub(crate) duplicate: bool,
+    pub(crate) append_time_ms: Option<i64>,
+    pub(crate) start_offset: Offset,
 }
 
 /// How far a partition is in its role.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Progress {
-    pub(super) revision: u64,
+pub(crate) struct Progress {
+    pub(crate) revision: u64,
     /// For each other region, if this one writes: the records that it lacks, and the age of the
     /// oldest in milliseconds.
-    pub(super) lags: Vec<(RegionId, (u64, u64))>,
+    pub(crate) lags: Vec<(RegionId, (u64, u64))>,
     /// The number of regions that are pulling, and have nearly all of the log.
-    pub(super) current_peers: u32,
+    pub(crate) current_peers: u32,
     /// For a new home that has caught up: the result.
-    pub(super) takeover: Option<Takeover>,
+    pub(crate) takeover: Option<Takeover>,
     /// For the home of a collection: the regions that have caught up since the last failover.
-    pub(super) settled: Vec<RegionId>,
+    pub(crate) settled: Vec<RegionId>,
     /// The offset before which all other regions have the log.
-    pub(super) received: Offset,
+    pub(crate) received: Offset,
     /// Whether the log extends beyond all gaps, so that its records in them are conflicts.
-    pub(super) has_passed_gaps: bool,
-    pub(super) problem: Option<String>,
+    pub(crate) has_passed_gaps: bool,
+    pub(crate) problem: Option<String>,
 }
 
 /// The committed offsets in a part of `__consumer_offsets`.
 #[derive(Clone, Debug)]
-pub(super) struct GroupPage {
+pub(crate) struct GroupPage {
     /// The number of partitions of that topic.
-    pub(super) partitions: u32,
-    pub(super) next: Offset,
-    pub(super) positions: Vec<GroupPosition>,
+    pub(crate) partitions: u32,
+    pub(crate) next: Offset,
+    pub(crate) positions: Vec<GroupPosition>,
 }
 
 /// The fields of a [`CommittedOffset`](millpond_coordinator::CommittedOffset).
 #[derive(Clone, Debug)]
-pub(super) struct GroupPosition {
-    pub(super) group: String,
-    pub(super) topic: String,
-    pub(super) partition: u32,
-    pub(super) offset: u64,
-    pub(super) metadata: String,
-    pub(super) committed_ms: i64,
+pub(crate) struct GroupPosition {
+    pub(crate) group: String,
+    pub(crate) topic: String,
+    pub(crate) partition: u32,
+    pub(crate) offset: u64,
+    pub(crate) metadata: String,
+    pub(crate) committed_ms: i64,
 }
 
 proto_enums! {
@@ -193,7 +193,7 @@ proto_structs! {
 
 impl Call {
     /// The class of the call between regions, and within one.
-    pub(super) fn classes(&self) -> (CallClass, CallClass) {
+    pub(crate) fn classes(&self) -> (CallClass, CallClass) {
         match self {
             Self::Partition(_, call) => match **call {
                 PartitionCall::Pull(_) => (CallClass::RegionPull, CallClass::RelayedPull),
@@ -208,29 +208,29 @@ impl Call {
 
 impl Address {
     /// Returns a call to the leader of this partition.
-    pub(super) fn call(self, call: PartitionCall) -> Call {
+    pub(crate) fn call(self, call: PartitionCall) -> Call {
         Call::Partition(self, Box::new(call))
     }
 }
 
 /// An encoded response, and its memory if it is large.
-pub(super) struct Reply {
-    pub(super) body: Bytes,
-    pub(super) permit: Option<MemoryPermit>,
+pub(crate) struct Reply {
+    pub(crate) body: Bytes,
+    pub(crate) permit: Option<MemoryPermit>,
 }
 
 impl Reply {
-    pub(super) fn of(value: &impl Field) -> Self {
+    pub(crate) fn of(value: &impl Field) -> Self {
         Self { body: proto::encode(value), permit: None }
     }
 
-    pub(super) fn decode<T: Field>(&self) -> Result<T> {
+    pub(crate) fn decode<T: Field>(&self) -> Result<T> {
         proto::decode(&self.body).map_err(unavailable)
     }
 }
 
 /// Returns bytes with a checksum, compressed unless they are few: as the one record of a batch.
-pub(super) async fn pack(rt: &Runtime, bytes: Bytes) -> Result<Bytes> {
+pub(crate) async fn pack(rt: &Runtime, bytes: Bytes) -> Result<Bytes> {
     let len = bytes.len();
     let codec = if len < COMPRESSED_BYTES_MIN { Compression::None } else { Compression::Zstd };
     let build = move || {
@@ -245,7 +245,7 @@ pub(super) async fn pack(rt: &Runtime, bytes: Bytes) -> Result<Bytes> {
 }
 
 /// Decodes the result of [`pack`].
-pub(super) fn unpack<T: Field>(packed: &Bytes) -> Result<T> {
+pub(crate) fn unpack<T: Field>(packed: &Bytes) -> Result<T> {
     check(packed).map_err(unavailable)?;
     let limits = DecompressLimits::bytes(UNPACKED_BYTES_MAX);
     let first = records(packed, limits).map_err(unavailable)?.next().transpose();
@@ -254,17 +254,17 @@ pub(super) fn unpack<T: Field>(packed: &Bytes) -> Result<T> {
 }
 
 /// Returns a failure that a retry may overcome.
-pub(super) fn unavailable(why: impl Display) -> Failure {
+pub(crate) fn unavailable(why: impl Display) -> Failure {
     let advice = "retry; if this persists, see `millpond region status`";
     Failure::new(Code::Unavailable, why.to_string(), advice).retry_after(100)
 }
 
 /// Returns a final failure of an operator's request.
-pub(super) fn refused(why: impl Display) -> Failure {
+pub(crate) fn refused(why: impl Display) -> Failure {
     Failure::new(Code::InvalidArgument, why.to_string(), "see `millpond region --help`")
 }
 
 /// Returns the caller for which this module uses collections.
-pub(super) fn caller() -> Caller {
+pub(crate) fn caller() -> Caller {
     Caller { user: "regions".into(), ..Caller::default() }
 }

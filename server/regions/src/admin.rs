@@ -1,7 +1,9 @@
 //! The commands of operators. Each checks what the region map cannot know, and then proposes edits.
 
-use super::messages::{Call, Progress, Result, caller, refused, unavailable};
-use crate::core::Core;
+use crate::{
+    Regions,
+    messages::{Call, Progress, Result, caller, refused, unavailable},
+};
 use millpond_bson::Document;
 use millpond_metadata::catalog::{
     CONFLICTS, DROPPED, Namespace, STAGING, Topic,
@@ -11,7 +13,7 @@ use millpond_query::index::Index;
 use millpond_router::options_of;
 use millpond_runtime::Rt;
 use millpond_shard::version::Policy;
-use std::{net::SocketAddr, rc::Rc, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 /// How long a switchover waits for the new home, and how often it looks.
 const MOVE_WITHIN: Duration = Duration::from_secs(25);
@@ -57,10 +59,10 @@ pub enum RegionCommand {
     },
 }
 
-impl Core {
+impl Regions {
     /// Executes a command on any core of any region.
-    pub async fn change_regions(self: &Rc<Self>, command: RegionCommand) -> Result<()> {
-        self.documents(&caller()).catch_up().await.map_err(unavailable)?;
+    pub async fn change(&self, command: RegionCommand) -> Result<()> {
+        self.core.documents(&caller()).catch_up().await.map_err(unavailable)?;
         match command {
             RegionCommand::Add { name, addresses } => {
                 Box::pin(self.add_region(name, addresses)).await
@@ -88,31 +90,31 @@ impl Core {
 
     fn region_map(&self) -> Result<RegionMap> {
         let advice = "this cluster is not a region: name it first with `millpond region add`";
-        self.this_region().ok_or_else(|| refused(advice))?;
-        Ok(self.catalog.borrow().regions().map.clone())
+        self.core.this_region().ok_or_else(|| refused(advice))?;
+        Ok(self.core.catalog.borrow().regions().map.clone())
     }
 
     /// Returns the name of the topic that a user means: a collection's has some bytes escaped.
     fn topic_name(&self, given: &str) -> String {
-        let catalog = self.catalog.borrow();
+        let catalog = self.core.catalog.borrow();
         let collection = Namespace::parse(given).ok().and_then(|name| catalog.collection(&name));
         collection.map_or(given, |topic| &topic.name).to_owned()
     }
 
     fn existing_topic(&self, name: &str) -> Result<Topic> {
-        let found = self.catalog.borrow().topic(name).cloned();
+        let found = self.core.catalog.borrow().topic(name).cloned();
         found.ok_or_else(|| {
             refused(format_args!("this region has no topic or collection {name:.300}"))
         })
     }
 
-    async fn add_region(self: &Rc<Self>, name: String, addresses: Vec<SocketAddr>) -> Result<()> {
+    async fn add_region(&self, name: String, addresses: Vec<SocketAddr>) -> Result<()> {
         let mut region = Region { name, cluster: 0, addresses, is_lost: false };
         region.check().map_err(refused)?;
         let member_of;
         (region.cluster, member_of) = self.identify(&region.addresses).await?;
-        if self.this_region().is_none() && region.cluster == self.identity.cluster_id {
-            self.learn(RegionMap::founded(self.rt.rand().max(1), region.clone())).await?;
+        if self.core.this_region().is_none() && region.cluster == self.core.identity.cluster_id {
+            self.learn(RegionMap::founded(self.core.rt.rand().max(1), region.clone())).await?;
         }
         let map = self.region_map()?;
         if member_of.is_some_and(|id| id != map.id) {
@@ -120,7 +122,8 @@ impl Core {
         }
         if !map.streams.contains_key(CONFLICTS) {
             let (caller, namespace) = (caller(), Namespace::parse(CONFLICTS).map_err(refused)?);
-            self.documents(&caller)
+            self.core
+                .documents(&caller)
                 .create(&namespace, &Document::new())
                 .await
                 .map_err(unavailable)?;
@@ -146,7 +149,7 @@ impl Core {
         found
     }
 
-    async fn remove_regions(self: &Rc<Self>, names: &str, force: bool) -> Result<()> {
+    async fn remove_regions(&self, names: &str, force: bool) -> Result<()> {
         let map = self.region_map()?;
         let removable = |name| self.check_removable(&map, name, force);
         let ids = names.split(',').map(removable).collect::<Result<Vec<_>>>()?;
@@ -162,8 +165,8 @@ impl Core {
     /// Returns the id of a region that may be removed.
     fn check_removable(&self, map: &RegionMap, name: &str, force: bool) -> Result<RegionId> {
         let id = find_region(map, name)?;
-        let is_running =
-            self.this_region() == Some(id) || self.contacts.get(id).is_reachable(self.rt.mono());
+        let is_running = self.core.this_region() == Some(id)
+            || self.contacts.get(id).is_reachable(self.core.rt.mono());
         let is_writer = |it: &Stream| {
             it.mode != Mode::Active && [Some(it.home), it.moving_from].contains(&Some(id))
         };
@@ -178,7 +181,7 @@ impl Core {
         }
     }
 
-    async fn replicate(self: &Rc<Self>, name: &str, mode: Mode, policy: Document) -> Result<()> {
+    async fn replicate(&self, name: &str, mode: Mode, policy: Document) -> Result<()> {
         let (map, topic) = (self.region_map()?, self.existing_topic(name)?);
         Policy::parse(&policy).map_err(refused)?;
         if !policy.is_empty() && (mode != Mode::Active || topic.collection.is_none()) {
@@ -203,20 +206,20 @@ impl Core {
                 )));
             }
         }
-        let me = self.this_region().ok_or_else(|| unavailable("this region was removed"))?;
-        let gaps = self.catalog.borrow().all_gaps_of(&topic).cloned().unwrap_or_default();
-        let stream = Stream { gaps, ..Stream::new(self.rt.rand(), me, &topic, mode, policy) };
+        let me = self.core.this_region().ok_or_else(|| unavailable("this region was removed"))?;
+        let gaps = self.core.catalog.borrow().all_gaps_of(&topic).cloned().unwrap_or_default();
+        let stream = Stream { gaps, ..Stream::new(self.core.rt.rand(), me, &topic, mode, policy) };
         self.agree(&[Edit::Replicate(name.to_owned(), Box::new(stream))], &[]).await
     }
 
-    async fn check_replicable(self: &Rc<Self>, topic: &Topic, mode: Mode) -> Result<()> {
+    async fn check_replicable(&self, topic: &Topic, mode: Mode) -> Result<()> {
         let fail =
             |why: &str| Err(refused(format_args!("{} cannot be replicated: {why}", topic.name)));
         let Some(collection) = &topic.collection else {
             if !mode.suits(topic) {
                 return fail("a compacted topic needs the mode active; or use a collection");
             } else if topic.provisional {
-                Box::pin(self.make_permanent(&topic.name)).await?;
+                Box::pin(self.core.make_permanent(&topic.name)).await?;
             }
             return if topic.internal { fail("it is internal") } else { Ok(()) };
         };
@@ -229,7 +232,8 @@ impl Core {
         } else if has("viewOn") || has("capped") || has(millpond_router::PROJECTION_OPTION) {
             return fail("it is a view, a projection or a capped collection");
         }
-        let specs = self.documents(&caller()).index_specs(namespace).await.map_err(unavailable)?;
+        let specs =
+            self.core.documents(&caller()).index_specs(namespace).await.map_err(unavailable)?;
         let is_unique = |spec| Index::parse(spec, None).is_ok_and(|it| it.refuses_duplicates());
         if mode == Mode::Active && specs.iter().any(is_unique) {
             return fail("it has a unique index, which needs the mode home or quorum");
@@ -237,7 +241,7 @@ impl Core {
         Ok(())
     }
 
-    async fn switch_over(self: &Rc<Self>, topic: Option<String>, to: &str) -> Result<()> {
+    async fn switch_over(&self, topic: Option<String>, to: &str) -> Result<()> {
         let map = self.region_map()?;
         let (home, topic) = (find_region(&map, to)?, topic.map(|it| self.topic_name(&it)));
         let chosen =
@@ -246,14 +250,14 @@ impl Core {
         if let Some(topic) = topic.filter(|_| ids.is_empty()) {
             return Err(refused(format_args!("{topic:.300} is not replicated")));
         }
-        let began = self.rt.mono();
-        let is_late = || Duration::from_nanos(self.rt.mono() - began) > MOVE_WITHIN;
+        let began = self.core.rt.mono();
+        let is_late = || Duration::from_nanos(self.core.rt.mono() - began) > MOVE_WITHIN;
         let is_settling = |map: RegionMap| {
             let mut moved = map.streams.values().filter(|stream| ids.contains(&stream.id));
             map.is_live(home) && moved.any(|stream| stream.unsettled.contains(&home))
         };
         while is_settling(self.region_map()?) && !is_late() {
-            self.rt.sleep(MOVE_POLL).await;
+            self.core.rt.sleep(MOVE_POLL).await;
         }
         self.agree(&Vec::from_iter(ids.iter().map(|id| Edit::Move(*id, home))), &[]).await?;
         loop {
@@ -269,7 +273,7 @@ impl Core {
                 Some((name, _)) if is_late() => {
                     return Err(unavailable(format_args!("{to} is still catching up on {name}")));
                 }
-                Some(_) => self.rt.sleep(MOVE_POLL).await,
+                Some(_) => self.core.rt.sleep(MOVE_POLL).await,
             }
         }
     }
@@ -278,7 +282,7 @@ impl Core {
 /// Fails unless a region's copy of a topic can go on as a local one: it must have turned its
 /// records in the gaps into conflicts, and must not append there.
 async fn check_gaps_passed(
-    core: &Rc<Core>,
+    regions: &Regions,
     map: &RegionMap,
     region: RegionId,
     name: &str,
@@ -286,7 +290,7 @@ async fn check_gaps_passed(
     let Some(stream) = map.streams.get(name).filter(|it| !it.gaps.is_empty()) else {
         return Ok(());
     };
-    let all = core.progress_in(region, name, stream).await;
+    let all = regions.progress_in(region, name, stream).await;
     let is_done = |it: &Progress| it.revision == stream.revision() && it.has_passed_gaps;
     if all.is_ok_and(|all| all.iter().all(is_done)) {
         return Ok(());
