@@ -59,7 +59,7 @@ use file::JournalFile;
 use format::{FIRST_COMMIT, FRAME_HEAD_BYTES, FileHeader, FrameHead, FrameKind, commit_disk_len};
 use layout::{Class, Fit, Layout};
 use load::Load;
-use millpond_runtime::{AnyBuf, File, Rt, limits::BLOCK_BYTES};
+use millpond_runtime::{AnyBuf, File, limits::BLOCK_BYTES};
 use recovery::RecoveredJournal;
 use retained::Retained;
 use sector::{Seal, Stamps};

@@ -8,7 +8,7 @@ use crate::{
     log::Log,
     lsn::Lsn,
 };
-use millpond_runtime::{GroupId, Rt};
+use millpond_runtime::GroupId;
 
 impl Log {
     /// Creates a group. Reusing an id fails with [`LogError::Dropping`] until the previous group's

@@ -12,7 +12,7 @@ use crate::{
 };
 use bytes::{BufMut, BytesMut};
 use millpond_log::{self as log, EntryKind, Log, ReplicaState};
-use millpond_runtime::{GroupId, Index, Nanos, Offset, Rt, Term};
+use millpond_runtime::{GroupId, Index, Nanos, Offset, Term};
 use raft::{
     Error, GetEntriesContext, RaftState, Result, StorageError,
     eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot},

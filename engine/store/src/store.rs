@@ -19,7 +19,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use millpond_runtime::{Rt, Runtime, budget::Budget};
+use millpond_runtime::{Runtime, budget::Budget};
 use std::{fmt, path::Path, rc::Rc};
 
 /// Maximum incarnations that one call of [`Store::flushed`] returns.

@@ -15,7 +15,7 @@ use super::{
 use crate::{error::Result, trash::Trash};
 use bytes::Bytes;
 use millpond_batch::DecompressLimits;
-use millpond_runtime::{Open, Rt, Runtime, budget::Budget};
+use millpond_runtime::{Open, Runtime, budget::Budget};
 use std::{
     cell::{Cell, RefCell},
     path::PathBuf,

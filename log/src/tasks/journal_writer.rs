@@ -12,7 +12,6 @@ use crate::{
     spill::spill,
     types::Advance,
 };
-use millpond_runtime::Rt;
 use std::{rc::Rc, task::Waker};
 
 /// Writes until the journal is closed or broken.

@@ -4,7 +4,7 @@ use super::model::{Drop, GroupModel, Model, Sent};
 use bytes::Bytes;
 use millpond_batch::{DecompressLimits, Record, records};
 use millpond_log::{Log, LogError, ReadLimits};
-use millpond_runtime::{GroupId, Offset, Rt};
+use millpond_runtime::{GroupId, Offset};
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 /// Checks that recovery kept all acknowledged state and invented none, then updates the model to

@@ -2,7 +2,7 @@
 
 use crate::members::RaftId;
 use millpond_log::Snapshot;
-use millpond_runtime::{GroupId, Nanos, NodeId, Rt};
+use millpond_runtime::{GroupId, Nanos, NodeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     rc::Rc,

@@ -11,7 +11,7 @@ use millpond_metadata::{
     catalog::{CONFLICTS, META, is_hidden},
     security::acl::{CLUSTER, Operation, ResourceType},
 };
-use millpond_runtime::{Rt, rt::TransportSecurity};
+use millpond_runtime::rt::TransportSecurity;
 use millpond_wire::messages::Failure;
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! Refreshes the local catalog for requests that must see recent changes.
 
 use crate::Frontend;
-use millpond_runtime::{Rt, rt::timeout};
+use millpond_runtime::rt::timeout;
 use std::{rc::Rc, time::Duration};
 
 /// Maximum wait for a metadata catch-up when a topic is unknown locally.

@@ -23,7 +23,7 @@ use crate::{
 use millpond_coordinator::{Commit, CommittedOffset, Refused, partition_of};
 use millpond_metadata::catalog::OFFSETS;
 use millpond_partition::{CAPACITY_WAIT, Partition, failure::not_owner};
-use millpond_runtime::{CoreId, Rt};
+use millpond_runtime::CoreId;
 use millpond_wire::messages::{
     Code, CommitOffsets, CommitOffsetsReply, DeleteGroup, DescribeGroup, DescribeGroupReply, Done,
     Failure, FetchOffsets, FetchOffsetsReply, GroupHeartbeat, GroupHeartbeatReply, Kind,

@@ -21,7 +21,6 @@ use millpond_coordinator::{
 };
 use millpond_kafka::{Request, StrBytes, WireError};
 use millpond_metadata::security::acl::{Operation, ResourceType};
-use millpond_runtime::Rt;
 use millpond_wire::messages::{CommitOffsetsReply, Position, TopicPartitions};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -26,7 +26,6 @@ use millpond_coordinator::consumer::{
 };
 use millpond_kafka::{Request, TopicId, WireError, metadata::OPERATIONS_UNKNOWN};
 use millpond_metadata::security::acl::{Operation, ResourceType};
-use millpond_runtime::Rt;
 use std::{collections::BTreeSet, rc::Rc};
 
 /// Member type code of KIP-848 consumers.

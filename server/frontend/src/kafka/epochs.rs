@@ -10,7 +10,6 @@ use kafka_protocol::messages::{
 };
 use millpond_kafka::{Request, WireError};
 use millpond_metadata::security::acl::{Operation, ResourceType};
-use millpond_runtime::Rt;
 use std::rc::Rc;
 
 /// Wire value of an unknown epoch.

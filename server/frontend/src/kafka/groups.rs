@@ -27,7 +27,6 @@ use millpond_metadata::{
     security::acl::{Operation, ResourceType},
 };
 use millpond_resources::RequestPermit;
-use millpond_runtime::Rt;
 use millpond_wire::messages::Failure;
 use std::rc::Rc;
 

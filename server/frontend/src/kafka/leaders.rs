@@ -7,7 +7,6 @@ use super::{
 use crate::Frontend;
 use millpond_kafka::{CurrentLeader, NodeEndpoint};
 use millpond_log::epoch_of;
-use millpond_runtime::Rt;
 use std::collections::BTreeSet;
 
 /// Collects the leaders hinted at in one response.

@@ -9,7 +9,6 @@ use crate::{
     limits::{DECODE_FACTOR, REQUEST_BYTES},
 };
 use millpond_kafka::{Request, WireError, guard};
-use millpond_runtime::Rt;
 
 /// Memory to decode and process one element, in bytes, excluding the data it requests.
 const ELEMENT_BYTES: usize = 512;

@@ -66,7 +66,7 @@ use bytes::Bytes;
 use kafka_protocol::protocol::{Decodable, Encodable};
 use millpond_kafka::{Api, Request, StrBytes, WireError, frame, guard};
 use millpond_resources::{MemoryPermit, RequestPermit};
-use millpond_runtime::{Nanos, Rt};
+use millpond_runtime::Nanos;
 use millpond_telemetry::metrics::RequestKind;
 use std::rc::Rc;
 

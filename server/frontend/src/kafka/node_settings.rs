@@ -8,7 +8,6 @@ use crate::{Frontend, conn::Conn, sasl::SaslMechanism};
 use millpond_coordinator::{self, consumer, transactions};
 use millpond_metadata::catalog::{OFFSETS, PARTITIONS_DEFAULT, settings::SPECS};
 use millpond_resources::plan::FETCH_BYTES_MAX;
-use millpond_runtime::Rt;
 
 /// Topic settings without a broker equivalent.
 const OF_TOPICS: [&str; 7] = [

@@ -12,7 +12,6 @@ use millpond_kafka::{Request, WireError};
 use millpond_metadata::security::acl::{Operation, ResourceType};
 use millpond_node::offset_lookup::OffsetQuery;
 use millpond_partition::OffsetTarget;
-use millpond_runtime::Rt;
 use std::rc::Rc;
 
 /// The earliest local offset (KIP-405); equal to the earliest offset, since there is no tiered

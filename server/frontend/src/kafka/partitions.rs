@@ -18,7 +18,6 @@ use kafka_protocol::messages::{
 };
 use millpond_kafka::{Request, WireError};
 use millpond_metadata::security::acl::{Operation, ResourceType};
-use millpond_runtime::Rt;
 use millpond_wire::messages::{AlterTopic, Placement};
 use std::rc::Rc;
 

@@ -25,7 +25,7 @@ use millpond_metadata::{
 use millpond_node::produce::Outcome;
 use millpond_partition::{NodeError, Produced};
 use millpond_resources::MemoryPermit;
-use millpond_runtime::{Nanos, Rt};
+use millpond_runtime::Nanos;
 use std::{collections::BTreeMap, rc::Rc};
 
 /// From this version on records may be compressed by zstd.

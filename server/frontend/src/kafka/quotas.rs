@@ -27,7 +27,6 @@ use millpond_metadata::{
     security::acl::Operation,
 };
 use millpond_node::meta::Change;
-use millpond_runtime::Rt;
 use millpond_wire::messages::{Done, Failure, Kind};
 use std::rc::Rc;
 

@@ -3,7 +3,6 @@
 use super::{codes, metadata::topic_number};
 use crate::Frontend;
 use millpond_kafka::{StrBytes, TopicId, TopicKey};
-use millpond_runtime::Rt;
 use std::collections::BTreeSet;
 
 /// A topic reference from a request and its resolved name, which is `None` for an unknown id.

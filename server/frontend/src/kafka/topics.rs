@@ -23,7 +23,6 @@ use millpond_metadata::{
     catalog::settings::SPECS,
     security::acl::{Operation, ResourceType},
 };
-use millpond_runtime::Rt;
 use millpond_wire::messages::{CreateTopic, Placement, Setting, TopicInfo};
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 use uuid::Uuid;

@@ -14,7 +14,6 @@ use millpond_batch::Header;
 use millpond_kafka::{Table, produce::ProducePartition};
 use millpond_log::ProducerView;
 use millpond_partition::NodeError;
-use millpond_runtime::Rt;
 use millpond_wire::messages::{JoinTransaction, TopicPartitions, TransactionRefusal as Refusal};
 use std::{
     collections::{BTreeMap, BTreeSet},

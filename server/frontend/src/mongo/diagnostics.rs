@@ -4,7 +4,6 @@
 use super::call::{Call, Reply, Result};
 use millpond_bson::doc;
 use millpond_mongo::{command::diagnostic, reply::describe};
-use millpond_runtime::Rt;
 
 pub(super) async fn ping(call: &Call<'_>) -> Result {
     diagnostic::no_arguments(call.request)?;

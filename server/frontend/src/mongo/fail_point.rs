@@ -3,7 +3,7 @@
 use super::call::{Call, Reply, Result};
 use millpond_mongo::{ensure, fail_point::FailPoint, reply::Envelope};
 use millpond_query::{Code, Error};
-use millpond_runtime::{Rt, rt::timeout};
+use millpond_runtime::rt::timeout;
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,

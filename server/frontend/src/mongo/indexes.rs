@@ -12,7 +12,6 @@ use millpond_mongo::{
 };
 use millpond_query::{Error, index::Index};
 use millpond_router::{DocumentError, options_of};
-use millpond_runtime::Rt;
 
 pub(super) async fn create(call: &Call<'_>) -> Result {
     let (namespace, specs) = (call.namespace()?, call.parse(index::create_indexes).await?);

@@ -6,7 +6,6 @@ use millpond_metadata::catalog::regions::{Region, RegionId, Stream};
 use millpond_mongo::command::region;
 use millpond_query::Error;
 use millpond_regions::{RegionCommand, RegionStatus, Regions, StreamStatus};
-use millpond_runtime::Rt;
 
 pub(super) async fn add(call: &Call<'_>) -> Result {
     let addresses = region::add(call.request)?;

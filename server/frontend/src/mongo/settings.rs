@@ -12,7 +12,7 @@ use millpond_mongo::{
     reply::{count, describe},
 };
 use millpond_query::{Code, Error};
-use millpond_runtime::{NodeId, Rt};
+use millpond_runtime::NodeId;
 use millpond_telemetry::logging::{self, SlowCommands};
 use std::collections::BTreeSet;
 

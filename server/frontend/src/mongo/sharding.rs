@@ -8,7 +8,6 @@ use millpond_metadata::{
 };
 use millpond_mongo::{command::sharding, ensure};
 use millpond_query::Code;
-use millpond_runtime::Rt;
 
 /// As in MongoDB since version 6, any database may have sharded collections without this command.
 pub(super) async fn enable(call: &Call<'_>) -> Result {

@@ -18,7 +18,7 @@ use crate::{
 use bytes::Bytes;
 use millpond_mongo::frame::{self, Frame, FrameError, Message, ReplyTo};
 use millpond_resources::MemoryPermit;
-use millpond_runtime::{Nanos, Rt};
+use millpond_runtime::Nanos;
 use millpond_telemetry::metrics::RequestKind;
 use std::pin::pin;
 

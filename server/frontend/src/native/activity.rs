@@ -8,7 +8,6 @@ use millpond_metadata::{
         ResourceType::{Group, Topic, TransactionalId},
     },
 };
-use millpond_runtime::Rt;
 use millpond_telemetry::logging::SlowCommands;
 use millpond_wire::messages::{
     Failure, NodeActivity, NodeActivityReply, OpenTransaction, SlowCommand, TopicRate,

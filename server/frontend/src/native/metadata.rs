@@ -6,7 +6,6 @@ use millpond_metadata::{
     catalog::{CatalogError, Replica, Topic},
     security::acl::{Operation, ResourceType},
 };
-use millpond_runtime::Rt;
 use millpond_wire::messages::{
     Code, Endpoint, Failure, Metadata, MetadataReply, PartitionInfo, ReplicaInfo, TopicInfo,
 };

@@ -10,7 +10,6 @@ use millpond_metadata::{
     catalog::META,
     security::acl::{CLUSTER, Operation, ResourceType},
 };
-use millpond_runtime::Rt;
 use millpond_wire::messages::{
     AlterTopic, Code, CommitOffsets, CreateTopic, DeleteGroup, DeleteRecords, DeleteTopic,
     DescribeGroup, Failure, Fetch, FetchOffsets, GroupHeartbeat, Kind, ListOffsets, NodeActivity,

@@ -32,7 +32,7 @@ use millpond_node::{
 };
 use millpond_resources::{MemoryPermit, RequestPermit};
 use millpond_router::Caller;
-use millpond_runtime::{GroupId, NodeId, Rt};
+use millpond_runtime::{GroupId, NodeId};
 use millpond_wire::{
     frame::{Flags, Frame, encode_into},
     messages::{

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use millpond_batch::Header;
 use millpond_partition::{NodeError, Partition, Pending};
 use millpond_resources::MemoryPermit;
-use millpond_runtime::{FxHashMap, GroupId, Rt};
+use millpond_runtime::{FxHashMap, GroupId};
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,

@@ -7,7 +7,7 @@ use millpond_metadata::catalog::{
     settings::DocumentFormat,
 };
 use millpond_partition::Partition;
-use millpond_runtime::{CoreId, FxHashMap, GroupId, Rt};
+use millpond_runtime::{CoreId, FxHashMap, GroupId};
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
 
 /// Routing entry of one partition, for the hot path.

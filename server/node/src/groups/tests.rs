@@ -8,7 +8,7 @@ use crate::{
 };
 use millpond_log::ProducerView;
 use millpond_runtime::{
-    Offset, SchedulingClass,
+    Offset, Rt, SchedulingClass,
     sim::{Sim, for_seeds},
 };
 use millpond_wire::messages::{CreateTopic, DeleteTopic, Position, TopicPartitions};

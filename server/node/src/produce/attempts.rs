@@ -11,7 +11,7 @@
 use millpond_batch::Header;
 use millpond_log::{LogError, producers::WINDOW};
 use millpond_partition::{NodeError, Partition};
-use millpond_runtime::{GroupId, Rt};
+use millpond_runtime::GroupId;
 use millpond_wire::messages::{Code, Failure};
 use std::{cell::RefCell, collections::BTreeMap};
 

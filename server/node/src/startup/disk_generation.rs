@@ -14,7 +14,7 @@
 use super::atomic_file;
 use crate::shared::StartFailed;
 use bytes::BufMut;
-use millpond_runtime::{Rt, Runtime, codec::Reader};
+use millpond_runtime::{Runtime, codec::Reader};
 use std::path::Path;
 
 const NAME: &str = "age";
@@ -120,7 +120,10 @@ async fn read(rt: &Runtime, path: &Path) -> Result<GenerationFile, String> {
 mod tests {
     use super::*;
     use crate::startup::tests::{NODE, config};
-    use millpond_runtime::sim::{Sim, for_seeds};
+    use millpond_runtime::{
+        Rt,
+        sim::{Sim, for_seeds},
+    };
 
     fn counted(sim: &Sim) -> u64 {
         let count = |rt: millpond_runtime::Runtime| async move {

@@ -13,7 +13,7 @@ use crate::{NodeConfig, config::log_dir_name, internal_topic, shared::StartFaile
 use millpond_log::{HardState, Log, LogConfig, LogError, Members};
 use millpond_metadata::catalog::{Catalog, LogDirId, META, META_GROUP};
 use millpond_raft::Membership;
-use millpond_runtime::{GroupId, NodeId, Rt, Runtime};
+use millpond_runtime::{GroupId, NodeId, Runtime};
 use std::collections::BTreeMap;
 
 /// State of a local replica, for judging what a forced recovery would lose.

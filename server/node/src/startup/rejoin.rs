@@ -9,7 +9,7 @@
 
 use super::join::open_native;
 use crate::{Core, shared::StartFailed};
-use millpond_runtime::{Rt, Runtime, rt::timeout};
+use millpond_runtime::{Runtime, rt::timeout};
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 /// How long an address of `--join` may take to name its cluster. Nodes that are down must not delay

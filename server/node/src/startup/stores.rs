@@ -1,7 +1,7 @@
 //! Opens the document store of a log directory.
 
 use crate::shared::StartFailed;
-use millpond_runtime::{Rt, Runtime};
+use millpond_runtime::Runtime;
 use millpond_store::{Store, StoreConfig};
 use std::path::Path;
 
