@@ -3,7 +3,7 @@
 use crate::{addresses::Addresses, watch::Watch};
 use millpond_metadata::catalog::DiskGeneration;
 use millpond_resources::evaluator::Turn;
-use millpond_router::transactions::Transactions;
+use millpond_router::TransactionTable;
 use millpond_telemetry::metrics::{CoreSnapshot, History};
 use std::{
     fmt,
@@ -138,7 +138,7 @@ pub struct Shared {
     foreign_contact: Mutex<Option<ForeignContact>>,
     /// Unlike the other locks, this is awaited, and held for as long as an evaluation takes.
     pub(crate) evaluation_turn: Turn,
-    pub(crate) transactions: Arc<Transactions>,
+    pub(crate) transactions: Arc<TransactionTable>,
 }
 
 impl Default for Shared {
@@ -153,7 +153,7 @@ impl Shared {
     pub fn new() -> Self {
         Self {
             stage: Watch::new(Stage::Starting),
-            transactions: Arc::new(Transactions::new()),
+            transactions: Arc::new(TransactionTable::new()),
             identity: OnceLock::new(),
             drained: Watch::default(),
             listeners: Watch::default(),

@@ -68,7 +68,10 @@ impl Projections<'_> {
                 Err(DocumentError::failed(Code::NAMESPACE_EXISTS, message))
             }
         };
-        self.documents.lookup(name).map_or(Ok(()), |view| check_view(&view.collection))?;
+        self.documents
+            .metadata()
+            .lookup(name)
+            .map_or(Ok(()), |view| check_view(&view.collection))?;
         let (namespace, number) = match same {
             Some(same) => (same.namespace().clone(), same.number),
             None => {
@@ -77,7 +80,7 @@ impl Projections<'_> {
             }
         };
         let options = view_of(&namespace, definition);
-        check_view(&self.documents.create(name, &options).await?.collection)?;
+        check_view(&self.documents.namespaces().create(name, &options).await?.collection)?;
         if let Some((view, active)) = self.active(name)
             && self.versions(name).await?.iter().all(|version| version.number != active)
         {
@@ -110,8 +113,11 @@ impl Projections<'_> {
             let uuid = self.documents.new_uuid();
             let option =
                 option_of((&namespace, uuid), &definition.spec, source_id, Controls::default());
-            let created =
-                self.documents.create_with(&namespace, uuid, &doc! {(OPTION): option}).await?;
+            let created = self
+                .documents
+                .namespaces()
+                .create_with(&namespace, uuid, &doc! {(OPTION): option})
+                .await?;
             if created.collection.uuid == uuid {
                 return Ok((namespace, number));
             }
@@ -137,19 +143,20 @@ impl Projections<'_> {
             let pipeline = Pipeline::parse(stages.view(), context)?;
             Ok((pipeline.foreign_collections(), pipeline.sink().is_some()))
         };
-        let (joined, has_sink) = self.documents.parse(None, &ReadOptions::default(), parse).await?;
+        let (joined, has_sink) =
+            self.documents.parser().parse(None, &ReadOptions::default(), parse).await?;
         if has_sink {
             return Err(invalid("a projection cannot have $out or $merge"));
         }
         authorize(&Vec::from_iter(joined.iter().map(|it| format!("{}.{it}", name.database()))))?;
         let source = definition.source_topic();
         if let Some(emitted) = definition.emit.as_deref() {
-            self.documents.find_destination(emitted).await?;
+            self.documents.transactions().find_destination(emitted).await?;
             if emitted == source {
                 return Err(invalid("a projection cannot emit to its source"));
             }
         }
-        self.documents.catch_up().await?;
+        self.documents.metadata().catch_up().await?;
         let catalog = self.core.catalog.borrow();
         let missing = format!("the source {source} does not exist: create it first");
         let topic = catalog
@@ -178,7 +185,7 @@ impl Projections<'_> {
     }
 
     async fn all_versions(self, database: &str) -> Result<Vec<Version>> {
-        let targets = self.documents.resolve_all(database).await?;
+        let targets = self.documents.metadata().resolve_all(database).await?;
         let mut all = Vec::from_iter(targets.into_iter().filter_map(Version::of));
         all.sort_by(|a, b| (&a.name, a.number).cmp(&(&b.name, b.number)));
         Ok(all)
@@ -198,7 +205,7 @@ impl Projections<'_> {
 
     /// Returns the view of a projection, and the number of the version that it shows.
     fn active(self, name: &Namespace) -> Option<(Target, u32)> {
-        let view = self.documents.lookup(name)?;
+        let view = self.documents.metadata().lookup(name)?;
         let number = active_of(name, &options_of(&view.collection))?;
         Some((view, number))
     }
@@ -252,7 +259,8 @@ impl Projections<'_> {
     }
 
     async fn end_of(self, topic_id: u64, number: u32) -> Result<Offset> {
-        let end = self.documents.at_shard(ShardId { topic_id, number }, &StableOffset).await?;
+        let end =
+            self.documents.shards().at_shard(ShardId { topic_id, number }, &StableOffset).await?;
         Ok(end.unwrap_or(Offset(0)))
     }
 
@@ -334,7 +342,7 @@ impl Projections<'_> {
     }
 
     async fn replace_options(self, target: &Target, options: &Document) -> Result<()> {
-        if self.documents.set_options(&target.collection, options).await? {
+        if self.documents.namespaces().set_options(&target.collection, options).await? {
             return Ok(());
         }
         let message =
@@ -374,12 +382,12 @@ impl Projections<'_> {
         }
         let mut targets = Vec::from_iter(all.iter().map(|version| version.target.clone()));
         targets.extend(active.filter(|_| number.is_none()).map(|(view, _)| view));
-        self.documents.drop_all(&targets).await?;
+        self.documents.namespaces().drop_all(&targets).await?;
         for version in &all {
             let delete =
                 Modify { multi: true, ..Modify::new(version.progress_filter(), Action::Delete) };
             let write = Write { statements: vec![delete.into()], ..Write::default() };
-            self.documents.write(&progress_namespace(), write, false).await?;
+            self.documents.writes().write(&progress_namespace(), write, false).await?;
             let request =
                 DeleteTopic { name: version.quarantine(), if_exists: true, ..<_>::default() };
             let here = self.core.change(Change::Delete(request.clone())).await.map(|_| Done {});

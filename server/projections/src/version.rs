@@ -212,6 +212,6 @@ impl Progress {
 impl Projections<'_> {
     /// Returns the stored progress that matches a filter.
     pub(crate) async fn read_progress(self, filter: Document) -> Result<Vec<Document>> {
-        self.documents.read_stored(&progress_namespace(), filter).await
+        self.documents.queries().read_stored(&progress_namespace(), filter).await
     }
 }

@@ -253,7 +253,7 @@ impl Worker {
             let first = Progress { next, first_end, ..Progress::default() };
             let statements = vec![Statement::Insert(first.to_document(&id))];
             let write = Write { statements, ..Write::default() };
-            let written = documents.write(&progress_namespace(), write, true).await?;
+            let written = documents.writes().write(&progress_namespace(), write, true).await?;
             match checked(written.outcomes) {
                 Err(DocumentError::Failed(error)) if error.code == Code::DUPLICATE_KEY => {}
                 result => drop(result?),
@@ -288,8 +288,10 @@ impl Worker {
         let (documents, definition) = (self.documents(), &self.version.definition);
         let (database, list) =
             (self.version.name.database(), std::mem::take(&mut inputs.documents));
-        let query =
-            documents.aggregate_list(database, definition.stages.view(), list.into()).await?;
+        let query = documents
+            .queries()
+            .aggregate_list(database, definition.stages.view(), list.into())
+            .await?;
         let (mut writes, mut memory, mut bytes) = (Vec::new(), documents.charge(), 0);
         let mut without_result = inputs.changed.clone();
         let add = async |result: &Document| {
@@ -312,7 +314,7 @@ impl Worker {
             writes.push((key, write_of(definition, id.to_value(), Some(result))));
             Ok(())
         };
-        documents.for_each(query, add).await?;
+        documents.queries().for_each(query, add).await?;
         writes.extend(
             without_result.into_iter().map(|(key, id)| (key, write_of(definition, id, None))),
         );
@@ -333,7 +335,7 @@ impl Worker {
         if !quarantined.is_empty() {
             Projections::new(&self.core, &self.caller).create_quarantine(version).await?;
         }
-        let step = outside.start_transaction(self.id, ReadConcern::Committed)?;
+        let step = outside.transactions().start_transaction(self.id, ReadConcern::Committed)?;
         let caller = step.caller(&self.caller);
         let (documents, id) = (self.core.documents(&caller), version.progress_id(self.feed));
         let filter = doc! {"_id": &id, "next": before.next.0 as i64};
@@ -349,7 +351,7 @@ impl Worker {
         let are_deletes = Vec::from_iter(statements.iter().map(is_delete));
         let write = Write { statements, ..Write::default() };
         let outcomes = checked(
-            documents.write_to(Recipient::Exactly(&version.target), write).await?.outcomes,
+            documents.writes().write_to(Recipient::Exactly(&version.target), write).await?.outcomes,
         )?;
         if let Some(topic) = &version.definition.emit {
             projections
@@ -359,7 +361,7 @@ impl Worker {
         if !quarantined.is_empty() {
             projections.add_events(&version.quarantine(), quarantined).await?;
         }
-        outside.commit_transaction(self.id, step.succeed()).await.map(drop)
+        outside.transactions().commit_transaction(self.id, step.succeed()).await.map(drop)
     }
 
     /// Logs an error, stores it for those who describe the projection, and pauses.
@@ -386,7 +388,7 @@ impl Projections<'_> {
         let action = Action::Update { update, array_filters, constants: None, upsert: false };
         let write =
             Write { statements: vec![Modify::new(filter, action).into()], ..Write::default() };
-        let written = self.documents.write(&progress_namespace(), write, false).await?;
+        let written = self.documents.writes().write(&progress_namespace(), write, false).await?;
         Ok(checked(written.outcomes)?.iter().map(|outcome| outcome.count).sum())
     }
 
@@ -404,9 +406,9 @@ impl Projections<'_> {
     }
 
     async fn add_events(self, topic: &str, events: impl IntoIterator<Item = Event>) -> Result<()> {
-        let destination = self.documents.destination(topic).await?;
+        let destination = self.documents.transactions().destination(topic).await?;
         for event in events {
-            self.documents.add_event(destination, None, event)?;
+            self.documents.transactions().add_event(destination, None, event)?;
             self.core.rt.yield_if_needed().await;
         }
         Ok(())

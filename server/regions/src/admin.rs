@@ -62,7 +62,7 @@ pub enum RegionCommand {
 impl Regions {
     /// Executes a command on any core of any region.
     pub async fn change(&self, command: RegionCommand) -> Result<()> {
-        self.core.documents(&caller()).catch_up().await.map_err(unavailable)?;
+        self.core.documents(&caller()).metadata().catch_up().await.map_err(unavailable)?;
         match command {
             RegionCommand::Add { name, addresses } => {
                 Box::pin(self.add_region(name, addresses)).await
@@ -124,6 +124,7 @@ impl Regions {
             let (caller, namespace) = (caller(), Namespace::parse(CONFLICTS).map_err(refused)?);
             self.core
                 .documents(&caller)
+                .namespaces()
                 .create(&namespace, &Document::new())
                 .await
                 .map_err(unavailable)?;
@@ -232,8 +233,13 @@ impl Regions {
         } else if has("viewOn") || has("capped") || has(millpond_router::PROJECTION_OPTION) {
             return fail("it is a view, a projection or a capped collection");
         }
-        let specs =
-            self.core.documents(&caller()).index_specs(namespace).await.map_err(unavailable)?;
+        let specs = self
+            .core
+            .documents(&caller())
+            .indexes()
+            .index_specs(namespace)
+            .await
+            .map_err(unavailable)?;
         let is_unique = |spec| Index::parse(spec, None).is_ok_and(|it| it.refuses_duplicates());
         if mode == Mode::Active && specs.iter().any(is_unique) {
             return fail("it has a unique index, which needs the mode home or quorum");

@@ -47,7 +47,7 @@ impl Regions {
 
     /// Tries to decide one version. Returns false if it was another proposer's.
     async fn attempt(&self, edits: &[Edit], absent: &[RegionId], round: &mut u64) -> Result<bool> {
-        self.core.documents(&caller()).catch_up().await.map_err(unavailable)?;
+        self.core.documents(&caller()).metadata().catch_up().await.map_err(unavailable)?;
         self.core.this_region().ok_or_else(|| refused("this cluster is not a region"))?;
         let VoterState { map: base, promised, .. } = self.core.catalog.borrow().regions().clone();
         *round = promised.round.max(*round).saturating_add(1);
@@ -117,7 +117,7 @@ impl Regions {
     /// Commits a decided map to this cluster's catalog, and waits until this node has applied it.
     pub(crate) async fn learn(&self, base: RegionMap) -> Result<()> {
         self.call_here(Call::Vote(regions::encode(&Vote { base, step: Step::Learn }))).await?;
-        self.core.documents(&caller()).catch_up().await.map_err(unavailable)
+        self.core.documents(&caller()).metadata().catch_up().await.map_err(unavailable)
     }
 
     /// Sends a vote to regions without waiting. Heartbeats repeat a map that does not arrive.

@@ -124,6 +124,7 @@ impl Worker {
         let specs = self.regions.call_region(self.role.home, call).await?.decode()?;
         self.check_current()?;
         core.documents(&caller)
+            .indexes()
             .adopt_indexes(&collection.namespace, specs)
             .await
             .map_err(unavailable)

@@ -131,7 +131,8 @@ impl Regions {
     async fn write_conflicts(&self, statements: Vec<Statement>) -> Result<u64> {
         let (caller, namespace) = (caller(), Namespace::parse(CONFLICTS).map_err(unavailable)?);
         let write = Write { statements, ..Write::default() };
-        let written = Box::pin(self.core.documents(&caller).write(&namespace, write, false)).await;
+        let written =
+            Box::pin(self.core.documents(&caller).writes().write(&namespace, write, false)).await;
         let failed = |why: &dyn std::fmt::Display| {
             unavailable(format_args!("cannot record a conflict: {why}"))
         };

@@ -51,7 +51,11 @@ impl Worker {
 
     async fn load_position(&self, source: RegionId) -> Result<Offset> {
         let (caller, namespace) = (caller(), Namespace::parse(PROGRESS).map_err(unavailable)?);
-        let found = self.core.documents(&caller).read_stored(&namespace, self.position_id(source));
+        let found = self
+            .core
+            .documents(&caller)
+            .queries()
+            .read_stored(&namespace, self.position_id(source));
         let found = Box::pin(found).await.map_err(unavailable)?;
         let next = found.first().and_then(|it| it.get("next")?.as_i64());
         Ok(Offset(next.and_then(|next| u64::try_from(next).ok()).unwrap_or(0)))
@@ -64,7 +68,7 @@ impl Worker {
         let (core, write) = (Rc::clone(&self.core), Write { statements, ..<_>::default() });
         let save = async move {
             let (caller, namespace) = (caller(), Namespace::parse(PROGRESS).map_err(unavailable)?);
-            let written = core.documents(&caller).write(&namespace, write, true).await;
+            let written = core.documents(&caller).writes().write(&namespace, write, true).await;
             first_error(&written.map_err(unavailable)?).map_or(Ok(()), |it| Err(unavailable(it)))
         };
         self.core.rt.spawn("save a position", SchedulingClass::Background, async move {

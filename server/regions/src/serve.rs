@@ -39,17 +39,19 @@ impl Regions {
             }
             Call::Heartbeat { version, wants_map } => {
                 // A node that is cut off from its cluster does not speak for the region.
-                documents.hold_lease().await.map_err(unavailable)?;
+                documents.metadata().hold_lease().await.map_err(unavailable)?;
                 Ok(Reply::of(&self.beat(map_id, wants_map.then_some(version))))
             }
             Call::HasTopic(name) => {
-                documents.catch_up().await.map_err(unavailable)?;
+                documents.metadata().catch_up().await.map_err(unavailable)?;
                 Ok(Reply::of(&self.core.route(&name).is_some_and(|route| !route.provisional)))
             }
             _ if !self.is_fellow(map_id, from) => Err(unavailable("the sender is not a region")),
             Call::Indexes(name) => {
                 let namespace = Namespace::parse(&name).map_err(refused)?;
-                Ok(Reply::of(&documents.index_specs(&namespace).await.map_err(unavailable)?))
+                Ok(Reply::of(
+                    &documents.indexes().index_specs(&namespace).await.map_err(unavailable)?,
+                ))
             }
             Call::ReadOffsets { number, from, version } => {
                 self.read_group_page(number, from, version).await.map(|page| Reply::of(&page))

@@ -103,7 +103,7 @@ fn add_lags(sums: &mut BTreeMap<RegionId, Lag>, progress: &Progress) {
 impl Regions {
     /// Returns the state of the regions. Callable from any core.
     pub async fn status(&self) -> Result<RegionStatus> {
-        self.core.documents(&caller()).catch_up().await.map_err(unavailable)?;
+        self.core.documents(&caller()).metadata().catch_up().await.map_err(unavailable)?;
         let me = self.core.this_region();
         let map = me.map(|_| self.core.catalog.borrow().regions().map.clone()).unwrap_or_default();
         let status_of = async |(name, stream): (&String, &Stream)| {

@@ -105,7 +105,7 @@ impl Worker {
             // An earlier leader may have acted on a later map than this node has applied.
             let caller = caller();
             let documents = self.core.documents(&caller);
-            self.persist(async || documents.catch_up().await.map_err(unavailable)).await;
+            self.persist(async || documents.metadata().catch_up().await.map_err(unavailable)).await;
         }
         if self.is_current() {
             if self.role.is_collection { self.run_shard().await } else { self.run_topic().await }

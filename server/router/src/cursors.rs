@@ -1,4 +1,4 @@
-//! The state of queries between and during their batches. No I/O: [`crate::documents`] drives it.
+//! The state of queries between and during their batches. No I/O: [`crate::queries`] drives it.
 //!
 //! A cursor lives on the core that received its first command. It holds nothing at the shard: its
 //! position is a key, so it continues after a change of the leader.

@@ -1,28 +1,85 @@
 //! The router: executes commands on documents, for any protocol, at the leaders of their shards.
 //!
-//! Each core has one [`Router`]. It knows neither logs nor stores: it reaches the shards, and all
-//! else of its node, through the trait [`Cluster`].
+//! ```text
+//!   namespace -> catalog -> shard map -> leader of the shard -> this core, the mesh, or a call link
+//! ```
 //!
-//! Each module uses only those listed after it:
-//! - [`documents`]: the operations, as one [`Caller`] uses them
-//! - [`router`]: the state of a core, and what it needs of its node
-//! - [`cursors`]: the state of queries; [`transactions`]: that of transactions
+//! Each core has one [`Router`]. It knows neither logs nor stores: it reaches the shards, and all
+//! else of its node, through the trait [`Cluster`]. Decisions 0025 and 0042 give the reasons.
+//!
+//! [`Documents`] leads to the *components*. Each declares the others that it uses, which are listed
+//! after it here:
+//! - [`Queries`], [`change_streams`], [`Transactions`], [`Writes`], [`Namespaces`]
+//! - [`Parser`], [`Statistics`], [`Indexes`]
+//! - [`Shards`] reaches a shard, [`Metadata`] the catalog, and [`calls`] another node
+//!
+//! [`serve`] responds to other nodes, with the types of [`messages`]. The state is below these:
+//! - [`router`]: that of a core; [`op`]: that of a command
+//! - [`cursors`]: that of queries; [`transaction`]: that of transactions
 //! - [`renames`], [`deleted_topics`]: recent changes of names
-//! - [`collection`]: the options in the catalog; [`error`]: why a command fails
+//! - [`target`], [`address`], [`collection`], [`view`]: what the catalog has of a collection
 
 mod address;
+mod batch;
+mod calls;
+mod change_streams;
 mod collection;
+pub mod concurrent;
 mod cursors;
 mod deleted_topics;
 mod documents;
 mod error;
+mod indexes;
+mod messages;
+mod metadata;
+mod namespaces;
+mod op;
+mod parser;
+mod queries;
 mod renames;
+mod reservation;
+mod retry;
 mod router;
-pub mod transactions;
+mod serve;
+mod shards;
+mod statistics;
+mod target;
+mod transaction;
+mod transactions;
+mod view;
+mod writes;
 
+pub use batch::Batch;
 pub use collection::{PROJECTION_OPTION, options_of, shard_key_of};
 pub use cursors::List;
-pub use documents::*;
+pub use documents::Documents;
 pub use error::{DocumentError, Result};
+pub use indexes::Indexes;
+pub use metadata::Metadata;
+pub use namespaces::{Namespaces, ddl::Created, dropped::Dropped};
+pub use op::{Caller, OpContext};
+pub use parser::{Enclosing, Parser, ReadOptions};
+pub use queries::{
+    Queries,
+    cursor::{CursorOptions, Sessions},
+    query::{Access, Explained, Query},
+    summaries::Computed,
+};
 pub use router::{Change, Cluster, Config, Job, Parts, Route, Router};
-pub use transactions::Presence;
+pub use shards::Shards;
+pub use statistics::{
+    Statistics,
+    inspect::{IdleCursor, LinkCounts},
+};
+pub use target::{SYSTEM_VIEWS, Target};
+pub use transaction::{Presence, Transaction, TransactionTable};
+pub use transactions::{
+    Transactions,
+    events::{CARRIER as EVENT_CARRIER, Destination},
+    offsets::{LOCKS as OFFSET_LOCKS, OffsetOutcome, Source},
+    start::{RecoveryToken, Step},
+};
+pub use writes::{
+    Writes,
+    write::{Recipient, Written},
+};

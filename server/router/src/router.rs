@@ -9,7 +9,7 @@ use crate::{
     deleted_topics::DeletedTopics,
     error::{DocumentError, Result},
     renames::Renames,
-    transactions::Transactions,
+    transaction::TransactionTable,
 };
 use millpond_calls::{Links, ServingPools};
 use millpond_metadata::catalog::{Catalog, Topic};
@@ -63,7 +63,7 @@ pub struct Parts {
     /// The commands that the core's clients run.
     pub activity: Rc<Activity>,
     /// The transactions of the node.
-    pub transactions: Arc<Transactions>,
+    pub transactions: Arc<TransactionTable>,
     /// The node's right to evaluate off the cores.
     pub turn: Turn,
 }
@@ -77,7 +77,7 @@ pub struct Router {
     pub(crate) catalog: Rc<RefCell<Catalog>>,
     pub(crate) responses: Rc<Pool>,
     pub(crate) activity: Rc<Activity>,
-    pub(crate) transactions: Arc<Transactions>,
+    pub(crate) transactions: Arc<TransactionTable>,
     turn: Turn,
     pub(crate) renames: Renames,
     pub(crate) deleted_topics: DeletedTopics,

@@ -52,7 +52,7 @@ async fn insert(core: SimCore) -> Result<CommitTime, DocumentError> {
     let caller = Caller { deadline: Some(core.rt.mono() + 20_000_000_000), ..Caller::default() };
     let statement = Statement::Insert(doc! {"at": Value::DateTime(core.record_ms())});
     let write = Write { statements: vec![statement], ..Write::default() };
-    Ok(core.documents(&caller).write(&sessions(), write, true).await?.time)
+    Ok(core.documents(&caller).writes().write(&sessions(), write, true).await?.time)
 }
 
 /// Two of three nodes run, and their clocks differ by a month.
@@ -80,7 +80,11 @@ fn node_with_expiring_data(adjust: fn(&mut millpond_node::NodeConfig)) -> Nodes 
         insert(Rc::clone(&core)).await.unwrap();
         let spec = doc! {"name": "ttl", "key": {"at": 1}, "expireAfterSeconds": 7 * 86_400};
         let index = [Index::parse(&spec, None).unwrap()];
-        core.documents(&Caller::default()).create_indexes(&sessions(), &index).await.unwrap();
+        core.documents(&Caller::default())
+            .indexes()
+            .create_indexes(&sessions(), &index)
+            .await
+            .unwrap();
     });
     nodes.with_client(|client| async move {
         while let Err(error) = client.produce(0, &batch(1, None)).await {
@@ -97,8 +101,12 @@ fn remaining_after(nodes: &Nodes, minutes: u64) -> (u64, usize) {
         let state = core.partition(core.locate(TOPIC, 0).unwrap().1).unwrap().state().unwrap();
         let (caller, name) = (Caller::default(), sessions());
         let documents = core.documents(&caller);
-        let query = documents.find(&name, &Find::default(), &ReadOptions::default()).await.unwrap();
-        let found = documents.open(query, CursorOptions::default()).await.unwrap();
+        let query = documents
+            .queries()
+            .find(&name, &Find::default(), &ReadOptions::default())
+            .await
+            .unwrap();
+        let found = documents.queries().open(query, CursorOptions::default()).await.unwrap();
         (state.end_offset.0 - state.start_offset.0, found.documents.len())
     })
 }

@@ -49,7 +49,7 @@ fn large(core: &SimCore, id: u64) -> Document {
 async fn write(core: &SimCore, to: &str, statement: Statement) -> Result<bool, DocumentError> {
     let (caller, write) =
         (Caller::default(), Write { statements: vec![statement], ..<_>::default() });
-    let error = match core.documents(&caller).write(&name(to), write, true).await {
+    let error = match core.documents(&caller).writes().write(&name(to), write, true).await {
         Ok(mut written) => written.outcomes.remove(0).error.map(|error| (*error).into()),
         Err(error) => Some(error),
     };
@@ -109,7 +109,9 @@ fn deletes_and_drops_free_a_full_disk_within_seconds() {
         assert!(write(&core, "junk", delete.into()).await?);
         assert!(seconds_refused(&core).await? < 30);
         fill(&core).await?;
-        assert!(core.documents(&Caller::default()).drop_collection(&name("junk")).await?);
+        assert!(
+            core.documents(&Caller::default()).namespaces().drop_collection(&name("junk")).await?
+        );
         assert!(seconds_refused(&core).await? < 10);
         Ok(())
     });
@@ -134,8 +136,11 @@ fn cluster_with_full_disks_restarts_reads_and_deletes() {
         let caller = Caller::default();
         assert!(!write(&core, "kept", replace(&core, 1)).await?, "the disk is not full");
         let documents = core.documents(&caller);
-        assert_eq!(documents.totals(&name("kept")).await?.map(|it| it.documents), Some(1));
-        documents.drop_collection(&name("junk")).await
+        assert_eq!(
+            documents.statistics().totals(&name("kept")).await?.map(|it| it.documents),
+            Some(1)
+        );
+        documents.namespaces().drop_collection(&name("junk")).await
     });
     let request = || DeleteTopic { name: "t".into(), ..<_>::default() };
     nodes.until("the topic is deleted", || {

@@ -35,15 +35,15 @@ async fn together<I: 'static, T: 'static>(
 
 async fn write(core: &Rc<Core>, statements: Vec<Statement>) -> Result<()> {
     let (caller, write) = (Caller::default(), Write { statements, ..Write::default() });
-    let written = core.documents(&caller).write(&items(), write, true).await?;
+    let written = core.documents(&caller).writes().write(&items(), write, true).await?;
     assert!(written.outcomes.iter().all(|outcome| outcome.error.is_none()));
     Ok(())
 }
 
 async fn open(core: &Rc<Core>, find: Find, concern: ReadConcern) -> Result<Batch> {
     let (caller, options) = (Caller::default(), ReadOptions { concern, ..ReadOptions::default() });
-    let query = core.documents(&caller).find(&items(), &find, &options).await?;
-    let batch = core.documents(&caller).open(query, CursorOptions::default()).await?;
+    let query = core.documents(&caller).queries().find(&items(), &find, &options).await?;
+    let batch = core.documents(&caller).queries().open(query, CursorOptions::default()).await?;
     Ok(Batch { permit: None, ..batch })
 }
 
@@ -61,7 +61,7 @@ async fn drain(core: &Rc<Core>, mut batch: Batch) -> Result<Vec<i32>> {
         if cursor == 0 {
             return Ok(ids);
         }
-        batch = core.documents(&caller).get_more(cursor, items().as_str(), None).await?;
+        batch = core.documents(&caller).queries().get_more(cursor, items().as_str(), None).await?;
     }
 }
 

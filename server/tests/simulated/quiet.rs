@@ -42,10 +42,10 @@ async fn fill(core: Rc<Core>) -> Result<()> {
         (Caller::default(), |n: i32| doc! {"_id": n, "a": n, "b": n % 10, "c": -n});
     let documents = core.documents(&caller);
     let statements = (0..2_000).map(user).map(Statement::Insert).collect();
-    documents.write(&users(), Write { statements, ..Write::default() }, true).await?;
+    documents.writes().write(&users(), Write { statements, ..Write::default() }, true).await?;
     let specs = [doc! {"name": "a", "key": {"a": 1}}, doc! {"name": "bc", "key": {"b": 1, "c": 1}}];
     let indexes = specs.map(|spec| Index::parse(&spec, None).unwrap());
-    documents.create_indexes(&users(), &indexes).await.map(drop)
+    documents.indexes().create_indexes(&users(), &indexes).await.map(drop)
 }
 
 /// Returns the results, the keys and the documents of each query.
@@ -60,8 +60,10 @@ async fn costs(core: Rc<Core>, concern: ReadConcern) -> Result<Vec<[u64; 3]>> {
         Find { sort: doc! {"c": 1}, limit: Some(4), ..find(doc! {"b": 3}) },
     ] {
         let options = ReadOptions { concern, ..ReadOptions::default() };
-        let plan =
-            documents.explain(documents.find(&users(), &query, &options).await?, true).await?;
+        let plan = documents
+            .queries()
+            .explain(documents.queries().find(&users(), &query, &options).await?, true)
+            .await?;
         all.push([plan.returned, plan.keys, plan.examined]);
     }
     Ok(all)
@@ -74,7 +76,8 @@ async fn update(core: Rc<Core>, filter: Document) -> Result<(u64, u64)> {
     let statements = vec![Modify { multi: true, ..Modify::new(filter, action) }.into()];
     let (caller, before) = (Caller::default(), core.shards.snapshot().examined);
     let write = Write { statements, ..Write::default() };
-    let outcome = core.documents(&caller).write(&users(), write, false).await?.outcomes.remove(0);
+    let outcome =
+        core.documents(&caller).writes().write(&users(), write, false).await?.outcomes.remove(0);
     assert_eq!(outcome.error, None);
     Ok((outcome.modified, core.shards.snapshot().examined - before))
 }
@@ -122,13 +125,19 @@ fn first_write_after_a_pause_leaves_the_state_before_it_readable() {
             let hints = Some(Hint::Name("a".into())).into();
             let options = ReadOptions { concern: ReadConcern::At(time), hints, ..<_>::default() };
             let (caller, find) = (Caller::default(), Find::default());
-            let query = core.documents(&caller).find(&users(), &find, &options).await?;
-            Ok(core.documents(&caller).explain(query, true).await.map(|plan| plan.keys).ok())
+            let query = core.documents(&caller).queries().find(&users(), &find, &options).await?;
+            Ok(core
+                .documents(&caller)
+                .queries()
+                .explain(query, true)
+                .await
+                .map(|plan| plan.keys)
+                .ok())
         })
     };
     let last_write = on_node(&nodes, async |core| {
         let (caller, find) = (Caller::default(), Find::default());
-        Ok(core.documents(&caller).count(&users(), &find, &<_>::default()).await?.time)
+        Ok(core.documents(&caller).queries().count(&users(), &find, &<_>::default()).await?.time)
     });
     nodes.run_for(QUIET);
     assert_eq!(read(last_write), Some(2_000));
@@ -159,12 +168,18 @@ fn snapshots_during_a_rename_repeat_or_fail() {
         let (caller, name) = (Caller::default(), || Namespace::parse("shop.people").unwrap());
         let count = async |time| {
             let options = ReadOptions { concern: ReadConcern::At(time), ..ReadOptions::default() };
-            let counted = core.documents(&caller).count(&name(), &<_>::default(), &options).await;
+            let counted =
+                core.documents(&caller).queries().count(&name(), &<_>::default(), &options).await;
             counted.map(|it| it.value).ok()
         };
         let renamer = Rc::clone(&core);
         core.rt.spawn("rename", SchedulingClass::Serve, async move {
-            renamer.documents(&Caller::default()).rename(&users(), &name(), false).await.unwrap();
+            renamer
+                .documents(&Caller::default())
+                .namespaces()
+                .rename(&users(), &name(), false)
+                .await
+                .unwrap();
         });
         let mut empty_at = Vec::new();
         while let time = core.cluster_time()
@@ -185,8 +200,9 @@ fn snapshots_during_a_rename_repeat_or_fail() {
 #[test]
 fn wrong_clock_neither_purges_a_dropped_collection_nor_blocks_its_name() {
     let (nodes, week_ms) = (start(), 7 * 24 * 3_600_000);
-    let drop_users =
-        async |core: Rc<Core>| core.documents(&Caller::default()).drop_collection(&users()).await;
+    let drop_users = async |core: Rc<Core>| {
+        core.documents(&Caller::default()).namespaces().drop_collection(&users()).await
+    };
     on_node(&nodes, drop_users);
     nodes.run_for(QUIET);
     for jump_ms in [week_ms, -week_ms] {
@@ -197,7 +213,7 @@ fn wrong_clock_neither_purges_a_dropped_collection_nor_blocks_its_name() {
         nodes.run_for(QUIET);
     }
     on_node(&nodes, async |core| {
-        assert_eq!(core.documents(&Caller::default()).dropped().await?.len(), 2);
+        assert_eq!(core.documents(&Caller::default()).namespaces().dropped().await?.len(), 2);
         costs(Rc::clone(&core), ReadConcern::At(core.cluster_time())).await
     });
 }
@@ -208,20 +224,26 @@ fn out_fails_instead_of_discarding_an_index_that_is_created_meanwhile() {
         let (caller, name) = (Caller::default(), || Namespace::parse("shop.copy").unwrap());
         let (documents, other) = (core.documents(&caller), Rc::clone(&core));
         let statements = vec![Statement::Insert(doc! {"_id": 0})];
-        documents.write(&name(), Write { statements, ..Write::default() }, true).await?;
+        documents.writes().write(&name(), Write { statements, ..Write::default() }, true).await?;
         core.rt.spawn("create an index", SchedulingClass::Serve, async move {
             while other.catalog.borrow().collections_of(STAGING, None).next().is_none() {
                 other.rt.sleep(Duration::from_micros(100)).await;
             }
             let index = Index::parse(&doc! {"name": "n", "key": {"n": 1}}, None).unwrap();
-            other.documents(&Caller::default()).create_indexes(&name(), &[index]).await.unwrap();
+            other
+                .documents(&Caller::default())
+                .indexes()
+                .create_indexes(&name(), &[index])
+                .await
+                .unwrap();
         });
         let (stages, options) = (
             array![{"$set": {"n": {"$range": [0, 10]}}}, {"$unwind": "$n"}, {"$unset": "_id"}, {"$out": "copy"}],
             ReadOptions::default(),
         );
-        let query = documents.aggregate("shop", Some(&users()), stages.view(), &options).await?;
-        let result = documents.open(query, <_>::default()).await;
+        let query =
+            documents.queries().aggregate("shop", Some(&users()), stages.view(), &options).await?;
+        let result = documents.queries().open(query, <_>::default()).await;
         assert!(
             matches!(&result, Err(DocumentError::Failed(it)) if it.code.0 == 125),
             "{result:?}"
@@ -244,10 +266,12 @@ fn retry_takes_effect_once_across_restarts_with_a_clock_far_ahead() {
             let retry_id = Some(TransactionId { session: <_>::default(), number: 1 });
             let (caller, write) =
                 (Caller::default(), Write { statements, retry_id, ..Write::default() });
-            core.documents(&caller).write(&users(), write, false).await?;
+            core.documents(&caller).writes().write(&users(), write, false).await?;
             let find = Find { filter: doc! {"_id": 7}, ..Find::default() };
-            let query = core.documents(&caller).find(&users(), &find, &<_>::default()).await?;
-            let found = core.documents(&caller).open(query, <_>::default()).await?.documents;
+            let query =
+                core.documents(&caller).queries().find(&users(), &find, &<_>::default()).await?;
+            let found =
+                core.documents(&caller).queries().open(query, <_>::default()).await?.documents;
             Ok(found[0].get("n").and_then(|n| n.as_i64()))
         })
     };

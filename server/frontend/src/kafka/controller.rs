@@ -140,8 +140,13 @@ pub(super) async fn delete_topic(
         let request =
             DeleteTopic { name: name.to_owned(), topic_id: Some(id), ..DeleteTopic::default() };
         let caller = Caller::default();
-        let here =
-            frontend.core.documents(&caller).delete_topic(request.clone()).await.map(|()| Done {});
+        let here = frontend
+            .core
+            .documents(&caller)
+            .namespaces()
+            .delete_topic(request.clone())
+            .await
+            .map(|()| Done {});
         let Err(failure) = frontend.core.peers.or_forward(Kind::DeleteTopic, &request, here).await
         else {
             return Ok(());

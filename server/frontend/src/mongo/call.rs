@@ -227,10 +227,10 @@ impl<'a> Call<'a> {
         list: List,
         filter: &Document,
     ) -> Result {
-        let query = self.documents().list(String::new(), list, filter).await?;
+        let query = self.documents().queries().list(String::new(), list, filter).await?;
         let all =
             CursorOptions { batch_size: Some(u64::MAX), single_batch: true, ..<_>::default() };
-        let Batch { documents, permit, .. } = self.documents().open(query, all).await?;
+        let Batch { documents, permit, .. } = self.documents().queries().open(query, all).await?;
         let mut fields = DocumentBuilder::new();
         fields.append(name, documents);
         Ok(Reply { fields, time: None, permit })
@@ -242,7 +242,12 @@ impl<'a> Call<'a> {
         let namespace = query.namespace().to_owned();
         let options =
             CursorOptions { batch_size, single_batch, no_timeout, is_tailable, awaits_data };
-        self.reply_with_batch(self.documents().open(query, options).await?, &namespace, true).await
+        self.reply_with_batch(
+            self.documents().queries().open(query, options).await?,
+            &namespace,
+            true,
+        )
+        .await
     }
 
     /// Returns a batch, or closes its cursor if that reads a collection without the right to.
@@ -254,7 +259,7 @@ impl<'a> Call<'a> {
     ) -> Result {
         if let Err(refusal) = self.authorize_reads(&batch.foreign) {
             // A further batch would follow a gap.
-            self.documents().kill_cursor(batch.cursor).await?;
+            self.documents().queries().kill_cursor(batch.cursor).await?;
             return Err(refusal);
         }
         let batch = Batch { snapshot: self.reported_snapshot(batch.snapshot), ..batch };
@@ -270,7 +275,7 @@ impl<'a> Call<'a> {
     /// Opens a cursor over the entries of `list` that match `filter`.
     pub(super) async fn open_list(&self, list: List, filter: &Document, cursor: Cursor) -> Result {
         let namespace = format!("{}.$cmd.{}", self.common.database, self.request.name());
-        self.open(self.documents().list(namespace, list, filter).await?, cursor).await
+        self.open(self.documents().queries().list(namespace, list, filter).await?, cursor).await
     }
 
     /// Records a collection against whose replicas the write concern is checked.

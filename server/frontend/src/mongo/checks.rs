@@ -34,7 +34,7 @@ const CHUNKS_OUT_OF_ORDER: Code = Code(10040);
 
 /// Returns a collection that is not a view, if it exists.
 async fn stored(call: &Call<'_>, name: &Namespace) -> Result<Option<Arc<Collection>>> {
-    let collection = call.documents().collection(name).await?;
+    let collection = call.documents().metadata().collection(name).await?;
     let is_view = collection.as_deref().is_some_and(is_view);
     ensure!(!is_view, Code::COMMAND_NOT_SUPPORTED_ON_VIEW, "{name} is a view");
     Ok(collection)
@@ -69,7 +69,7 @@ async fn hash_part(
 pub(super) async fn db_hash(call: &Call<'_>) -> Result {
     let (began, named) =
         (call.rt().mono(), BTreeSet::from_iter(maintenance::db_hash(call.request)?));
-    let mut collections = call.documents().collections(call.database()?).await?;
+    let mut collections = call.documents().metadata().collections(call.database()?).await?;
     collections.retain(|it| named.is_empty() || named.contains(it.namespace.collection()));
     collections.sort_by(|a, b| a.namespace.cmp(&b.namespace));
     let (mut of_all, mut hashes) = (Md5::default(), Vec::new());
@@ -80,10 +80,11 @@ pub(super) async fn db_hash(call: &Call<'_>) -> Result {
         }
         call.authorize(&[Read], &collection.namespace)?;
         let find = Find { sort: doc! {"_id": 1}, ..Find::default() };
-        let query = call.documents().find(&collection.namespace, &find, &binary_order()).await?;
+        let query =
+            call.documents().queries().find(&collection.namespace, &find, &binary_order()).await?;
         let mut hash = Md5::default();
         let add = async |it: &Document| hash_part(call, &mut hash, it, Document::as_bytes).await;
-        call.documents().for_each(query, add).await?;
+        call.documents().queries().for_each(query, add).await?;
         let hash = hash.finish();
         of_all.update(hash.as_bytes());
         hashes.push((collection, hash));
@@ -110,7 +111,7 @@ pub(super) async fn file_md5(call: &Call<'_>) -> Result {
     call.authorize(&[Read], &namespace)?;
     let filter = doc! {"files_id": {"$eq": call.request.value()}};
     let find = Find { filter, sort: doc! {"n": 1}, ..Find::default() };
-    let query = call.documents().find(&namespace, &find, &ReadOptions::default()).await?;
+    let query = call.documents().queries().find(&namespace, &find, &ReadOptions::default()).await?;
     let (mut hash, mut next) = (Md5::default(), 0);
     let add = async |chunk: &Document| {
         let is_next = chunk.get("n").and_then(|n| n.as_i64()) == Some(next);
@@ -118,7 +119,7 @@ pub(super) async fn file_md5(call: &Call<'_>) -> Result {
         next += 1;
         hash_part(call, &mut hash, chunk, data_of).await
     };
-    let chunks = call.documents().for_each(query, add).await?;
+    let chunks = call.documents().queries().for_each(query, add).await?;
     Ok(doc! {"numChunks": count(chunks), "md5": hash.finish()}.into())
 }
 
@@ -132,16 +133,16 @@ pub(super) async fn data_size(call: &Call<'_>) -> Result {
     call.authorize(&[if range.is_some() { Read } else { Describe }], &namespace)?;
     stored(call, &namespace).await?;
     let totals = match range {
-        None => call.documents().totals(&namespace).await?.unwrap_or_default(),
+        None => call.documents().statistics().totals(&namespace).await?.unwrap_or_default(),
         Some((min, max)) => {
             let find = Find { filter: between(&min, &max), ..Find::default() };
-            let query = call.documents().find(&namespace, &find, &binary_order()).await?;
+            let query = call.documents().queries().find(&namespace, &find, &binary_order()).await?;
             let mut totals = Totals::default();
             let add = async |document: &Document| {
                 totals.bytes += document.byte_len() as u64;
                 Ok(())
             };
-            totals.documents = call.documents().for_each(query, add).await?;
+            totals.documents = call.documents().queries().for_each(query, add).await?;
             totals
         }
     };
@@ -175,7 +176,7 @@ struct Findings {
 pub(super) async fn validate(call: &Call<'_>) -> Result {
     let (namespace, is_metadata_only) = (call.namespace()?, maintenance::validate(call.request)?);
     let collection = stored(call, &namespace).await?.ok_or_else(|| not_found(&namespace))?;
-    let indexes = call.documents().indexes(&namespace).await?.unwrap_or_default();
+    let indexes = call.documents().indexes().list_indexes(&namespace).await?.unwrap_or_default();
     let options = options_of(&collection);
     let mut found = Findings::default();
     if !is_metadata_only {
@@ -218,12 +219,12 @@ async fn check_documents(
         corrupt += u64::from(!compute(call.rt(), document.byte_len(), is_valid).await?);
         Ok(())
     };
-    let query = documents.find(namespace, &Find::default(), &read).await?;
-    let records = documents.for_each(query, check).await?;
+    let query = documents.queries().find(namespace, &Find::default(), &read).await?;
+    let records = documents.queries().for_each(query, check).await?;
     let rejected = match options.get("validator") {
         Some(ValueRef::Document(validator)) if !validator.is_empty() => {
             let find = Find { filter: doc! {"$nor": [validator]}, ..Find::default() };
-            documents.count(namespace, &find, &read).await?.value
+            documents.queries().count(namespace, &find, &read).await?.value
         }
         _ => 0,
     };
@@ -248,8 +249,8 @@ async fn check_index(
 ) -> Result<()> {
     let hints = Hints { hint: Some(Hint::Name(name.into())), ..Hints::default() };
     let options = ReadOptions { hints, explains: true, ..ReadOptions::default() };
-    let query = call.documents().find(namespace, &Find::default(), &options).await?;
-    let Explained { keys, returned, .. } = call.documents().explain(query, true).await?;
+    let query = call.documents().queries().find(namespace, &Find::default(), &options).await?;
+    let Explained { keys, returned, .. } = call.documents().queries().explain(query, true).await?;
     found.keys_per_index.append(name, count(keys));
     if returned != records {
         found.warnings.push(format!(

@@ -29,17 +29,18 @@ pub(super) async fn drop_collection(call: &Call<'_>) -> Result {
     let (namespace, documents) = (call.namespace()?, call.documents());
     let uuid = collection::drop(call.request)?;
     check_not_internal(&namespace)?;
-    let found = documents.collection(&namespace).await?;
+    let found = documents.metadata().collection(&namespace).await?;
     check_uuid(&namespace, found.as_deref(), uuid)?;
     let Some(collection) = found else {
         let is_of_views = namespace.collection() == SYSTEM_VIEWS;
         return if is_of_views { drop_views(call, &namespace).await } else { Ok(Reply::default()) };
     };
     let indexes =
-        timeout(&call.frontend.core.rt, INDEXES_WAIT, documents.indexes(&namespace)).await;
+        timeout(&call.frontend.core.rt, INDEXES_WAIT, documents.indexes().list_indexes(&namespace))
+            .await;
     match uuid {
-        Some(_) => documents.drop_exactly(&collection).await?,
-        None => drop(documents.drop_collection(&namespace).await?),
+        Some(_) => documents.namespaces().drop_exactly(&collection).await?,
+        None => drop(documents.namespaces().drop_collection(&namespace).await?),
     }
     let (Ok(Ok(indexes)), false) = (indexes, kind_of(&collection) == Kind::View) else {
         return Ok(doc! {"ns": namespace.as_str()}.into());
@@ -50,7 +51,7 @@ pub(super) async fn drop_collection(call: &Call<'_>) -> Result {
 
 /// Drops `system.views`, which stands for all views of its database.
 async fn drop_views(call: &Call<'_>, namespace: &Namespace) -> Result {
-    let mut views = call.documents().collections(namespace.database()).await?;
+    let mut views = call.documents().metadata().collections(namespace.database()).await?;
     views.retain(|collection| kind_of(collection) == Kind::View);
     for view in &views {
         let is_allowed = call.may(Delete, &view.namespace);
@@ -58,7 +59,7 @@ async fn drop_views(call: &Call<'_>, namespace: &Namespace) -> Result {
         call.rt().yield_if_needed().await;
     }
     for view in &views {
-        call.documents().drop_exactly(view).await?;
+        call.documents().namespaces().drop_exactly(view).await?;
     }
     Ok(doc! {"ns": namespace.as_str()}.into())
 }
@@ -67,14 +68,14 @@ async fn drop_views(call: &Call<'_>, namespace: &Namespace) -> Result {
 pub(super) async fn compact(call: &Call<'_>) -> Result {
     let (namespace, is_dry_run) = (call.existing()?, collection::compact(call.request)?);
     call.authorize(&[Alter], &namespace)?;
-    let found = call.documents().collection(&namespace).await?;
+    let found = call.documents().metadata().collection(&namespace).await?;
     if kind_of(&*found.ok_or_else(|| not_found(&namespace))?) == Kind::View {
         return Err(DocumentError::of_view(&namespace));
     }
     if is_dry_run {
         return Ok(doc! {"estimatedBytesFreed": 0}.into());
     }
-    call.documents().compact(&namespace).await?;
+    call.documents().namespaces().compact(&namespace).await?;
     Ok(doc! {"bytesFreed": 0}.into())
 }
 
@@ -91,7 +92,7 @@ pub(super) async fn drop_database(call: &Call<'_>) -> Result {
         );
         Ok(())
     };
-    documents.drop_database(database, check).await?;
+    documents.namespaces().drop_database(database, check).await?;
     Ok(Reply::default())
 }
 
@@ -115,8 +116,8 @@ pub(super) async fn rename(call: &Call<'_>) -> Result {
     ensure!(!is_oplog, Code::ILLEGAL_OPERATION, "the name {to} is reserved");
     let is_within = rename.target_uuid.is_none() || from.database() == to.database();
     ensure!(is_within, Code::INVALID_OPTIONS, "a UUID as 'dropTarget' requires one database");
-    let source = call.documents().collection(&from).await?;
-    let target = call.documents().collection(&to).await?;
+    let source = call.documents().metadata().collection(&from).await?;
+    let target = call.documents().metadata().collection(&to).await?;
     check_uuid(&from, source.as_deref(), rename.uuid)?;
     check_uuid(&to, target.as_deref(), rename.target_uuid)?;
     if kind_of(&*source.ok_or_else(|| not_found(&from))?) != Kind::Collection {
@@ -124,7 +125,7 @@ pub(super) async fn rename(call: &Call<'_>) -> Result {
     }
     let is_replaceable = target.is_none_or(|target| kind_of(&target) == Kind::Collection);
     ensure!(is_replaceable, Code::NAMESPACE_EXISTS, "{to} is a view or a time series");
-    call.documents().rename(&from, &to, rename.drop_target).await?;
+    call.documents().namespaces().rename(&from, &to, rename.drop_target).await?;
     Ok(Reply::default())
 }
 

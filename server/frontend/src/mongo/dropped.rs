@@ -18,7 +18,7 @@ use millpond_router::Dropped;
 
 pub(super) async fn list(call: &Call<'_>) -> Result {
     collection::list_dropped(call.request)?;
-    let (database, mut all) = (call.database()?, call.documents().dropped().await?);
+    let (database, mut all) = (call.database()?, call.documents().namespaces().dropped().await?);
     all.retain(|it| {
         ["admin", it.namespace.database()].contains(&database) && call.may(Describe, &it.namespace)
     });
@@ -40,7 +40,7 @@ pub(super) async fn undrop(call: &Call<'_>) -> Result {
     check_writable(&to)?;
     let all = find(call, &namespace, undrop.id).await?;
     let newest = &all[all.len() - 1];
-    call.documents().undrop(newest, &to).await?;
+    call.documents().namespaces().undrop(newest, &to).await?;
     Ok(doc! {"ns": to.as_str(), "droppedAt": Value::DateTime(newest.dropped_ms)}.into())
 }
 
@@ -48,15 +48,15 @@ pub(super) async fn purge(call: &Call<'_>) -> Result {
     let purge = collection::purge(call.request)?;
     let all = find(call, &call.namespace()?, purge.id).await?;
     if !purge.force {
-        call.documents().check_retries_ended(&all)?;
+        call.documents().namespaces().check_retries_ended(&all)?;
     }
-    call.documents().purge(&all, purge.force).await?;
+    call.documents().namespaces().purge(&all, purge.force).await?;
     Ok(Reply::from(doc! {"n": all.len() as i32}))
 }
 
 /// Returns the dropped collections that had a name, the oldest first. There is at least one.
 async fn find(call: &Call<'_>, name: &Namespace, id: Option<u64>) -> Result<Vec<Dropped>> {
-    let mut all = call.documents().dropped().await?;
+    let mut all = call.documents().namespaces().dropped().await?;
     all.retain(|it| it.namespace == *name && id.is_none_or(|id| id == it.id()));
     ensure!(
         !all.is_empty(),

@@ -37,7 +37,7 @@ pub(super) async fn describe(
     execute: bool,
 ) -> Result {
     let (namespace, began) = (query.namespace().to_owned(), call.rt().mono());
-    let explained = call.documents().explain(query, execute).await?;
+    let explained = call.documents().queries().explain(query, execute).await?;
     let elapsed_ms = (call.rt().mono() - began) / 1_000_000;
     let (find, command, rest) = match consumer {
         Consumer::Find(find, command) => (find, command, Vec::new()),

@@ -17,7 +17,7 @@ pub(super) async fn create(call: &Call<'_>) -> Result {
     let (namespace, specs) = (call.namespace()?, call.parse(index::create_indexes).await?);
     check_writable(&namespace)?;
     let documents = call.documents();
-    let existing = documents.collection(&namespace).await?;
+    let existing = documents.metadata().collection(&namespace).await?;
     let options = existing.as_deref().map(options_of).unwrap_or_default();
     if Kind::of(&options) == Kind::View {
         return Err(DocumentError::of_view(&namespace));
@@ -26,9 +26,9 @@ pub(super) async fn create(call: &Call<'_>) -> Result {
     indexes.retain(|index| !index.is_id());
     if existing.is_none() {
         call.authorize(&[Create], &namespace)?;
-        documents.create(&namespace, &options).await?;
+        documents.namespaces().create(&namespace, &options).await?;
     }
-    let (before, after) = documents.create_indexes(&namespace, &indexes).await?;
+    let (before, after) = documents.indexes().create_indexes(&namespace, &indexes).await?;
     call.note_write(&namespace);
     let mut reply = DocumentBuilder::new();
     reply.append("numIndexesBefore", count(before as u64 + 1));
@@ -42,7 +42,7 @@ pub(super) async fn drop(call: &Call<'_>) -> Result {
     let (namespace, selectors) = (call.namespace()?, index::drop_indexes(call.request)?);
     let indexes = all_of(call, &namespace).await?;
     let names = index::names_to_drop(selectors.as_deref(), &indexes)?;
-    call.documents().drop_indexes(&namespace, names).await?;
+    call.documents().indexes().drop_indexes(&namespace, names).await?;
     call.note_write(&namespace);
     Ok(doc! {"nIndexesWas": count(indexes.len() as u64)}.into())
 }
@@ -50,7 +50,7 @@ pub(super) async fn drop(call: &Call<'_>) -> Result {
 pub(super) async fn list(call: &Call<'_>) -> Result {
     let (namespace, listing) = (call.namespace()?, index::list_indexes(call.request)?);
     let mut specs = specs_of(call, &namespace).await?;
-    let collection = call.documents().collection(&namespace).await?;
+    let collection = call.documents().metadata().collection(&namespace).await?;
     if collection.is_some_and(|it| Kind::of(&options_of(&it)) == Kind::TimeSeries) {
         // MongoDB has no index on the `_id` of measurements, and tools must not try to create one.
         specs.remove(0);
@@ -58,8 +58,11 @@ pub(super) async fn list(call: &Call<'_>) -> Result {
     if listing.has_build_info {
         specs = specs.into_iter().map(|spec| doc! {"spec": spec}).collect();
     }
-    let query =
-        call.documents().list(namespace.to_string(), specs.into(), &Document::new()).await?;
+    let query = call
+        .documents()
+        .queries()
+        .list(namespace.to_string(), specs.into(), &Document::new())
+        .await?;
     call.open(query, listing.cursor).await
 }
 
@@ -76,18 +79,20 @@ pub(super) async fn modify(
     if is_dry_run {
         return Err(Error::unsupported("a dry run of a change to an index").into());
     }
-    call.documents().alter_index(namespace, index, options).await?;
+    call.documents().indexes().alter_index(namespace, index, options).await?;
     Ok(reply)
 }
 
 /// Returns the specifications of a collection's indexes, with that on `_id` first.
 async fn specs_of(call: &Call<'_>, namespace: &Namespace) -> Result<Vec<Document>> {
     let documents = call.documents();
-    let collection = documents.collection(namespace).await?.ok_or_else(|| not_found(namespace))?;
+    let collection =
+        documents.metadata().collection(namespace).await?.ok_or_else(|| not_found(namespace))?;
     if Kind::of(&options_of(&collection)) == Kind::View {
         return Err(DocumentError::of_view(namespace));
     }
-    let others = documents.indexes(namespace).await?.ok_or_else(|| not_found(namespace))?;
+    let others =
+        documents.indexes().list_indexes(namespace).await?.ok_or_else(|| not_found(namespace))?;
     let id = describe::id_index(&options_of(&collection));
     Ok([id].into_iter().chain(others.into_iter().map(|status| status.spec)).collect())
 }

@@ -25,7 +25,7 @@ const DATABASE_BYTES: usize = 256;
 
 async fn visible(call: &Call<'_>, database: &str) -> Result<Vec<Arc<Collection>>> {
     let mut visible = Vec::new();
-    for collection in call.documents().collections(database).await? {
+    for collection in call.documents().metadata().collections(database).await? {
         if call.may(Describe, &collection.namespace) {
             visible.push(collection);
         }
@@ -41,7 +41,8 @@ fn is_view(collection: &Collection) -> bool {
 async fn totals(call: &Call<'_>, collections: &[Arc<Collection>]) -> Result<Totals> {
     let mut sum = Totals::default();
     for collection in collections.iter().filter(|collection| !is_view(collection)) {
-        let totals = call.documents().totals(&collection.namespace).await?.unwrap_or_default();
+        let totals =
+            call.documents().statistics().totals(&collection.namespace).await?.unwrap_or_default();
         sum.documents += totals.documents;
         sum.bytes += totals.bytes;
         call.rt().yield_if_needed().await;
@@ -75,7 +76,7 @@ pub(super) async fn cluster_catalog(call: &Call<'_>, lists_shards: bool) -> Resu
     let is_local = !call.common.read_concern.has_level;
     ensure!(is_local, Code::INVALID_OPTIONS, "$listClusterCatalog needs the read concern local");
     let databases = match call.database()? {
-        ADMIN => call.documents().databases().await?,
+        ADMIN => call.documents().metadata().databases().await?,
         name => vec![name.to_owned()],
     };
     let mut all = Vec::new();
@@ -119,11 +120,11 @@ pub(super) async fn databases(call: &Call<'_>) -> Result {
     };
     let (filter, context) = evaluator.parse(parse).await?;
     // The names are listed twice, so that none are held while waiting for memory.
-    let bytes = call.documents().databases().await?.len() * DATABASE_BYTES;
+    let bytes = call.documents().metadata().databases().await?.len() * DATABASE_BYTES;
     let permit = core.memory.fetch_responses().take(bytes + context.reserved_bytes()).await;
     let mut filter = Movable::new((filter, context));
     let (mut entries, mut total) = (ArrayBuilder::new(), 0);
-    let mut names = call.documents().databases().await?;
+    let mut names = call.documents().metadata().databases().await?;
     if let Err(at) = names.binary_search_by(|name| name.as_str().cmp(ADMIN)) {
         names.insert(at, ADMIN.into());
     }
@@ -170,11 +171,12 @@ pub(super) async fn database_stats(call: &Call<'_>) -> Result {
 
 pub(super) async fn collection_stats(call: &Call<'_>) -> Result {
     let (namespace, scale) = (call.namespace()?, diagnostic::scale(call.request)?);
-    let totals = call.documents().totals(&namespace).await?;
+    let totals = call.documents().statistics().totals(&namespace).await?;
     let totals = totals.ok_or_else(|| not_found(&namespace))?;
-    let collection = call.documents().collection(&namespace).await?;
+    let collection = call.documents().metadata().collection(&namespace).await?;
     let is_sharded = collection.is_some_and(|collection| collection.sharding.is_some());
     let mut reply = with_fields(&doc! {"ns": namespace.as_str(), "sharded": is_sharded});
-    reply.append_all(&call.documents().storage_stats(&namespace, totals, scale).await?);
+    reply
+        .append_all(&call.documents().statistics().storage_stats(&namespace, totals, scale).await?);
     Ok(reply.into())
 }

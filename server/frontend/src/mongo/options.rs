@@ -22,8 +22,11 @@ pub(super) async fn create(call: &Call<'_>) -> Result {
     let options = create::create(call.request, call.rt().wall_ms())?;
     check_writable(&namespace)?;
     // The readers of a view need no right on its inputs, so its author needs `Read` on all of them.
-    call.documents().check_options(&namespace, &options, |all| call.authorize_reads(all)).await?;
-    let created = call.documents().create(&namespace, &options).await?;
+    call.documents()
+        .namespaces()
+        .check_options(&namespace, &options, |all| call.authorize_reads(all))
+        .await?;
+    let created = call.documents().namespaces().create(&namespace, &options).await?;
     ensure!(
         options_of(&created.collection) == options,
         Code::NAMESPACE_EXISTS,
@@ -46,7 +49,7 @@ pub(super) async fn create_default_index(
     // A field whose name no index can have gets none.
     let index = create::default_index(options);
     if let Some(index) = index.and_then(|spec| Index::parse(&spec, collation.as_ref()).ok()) {
-        call.documents().create_indexes(namespace, &[index]).await?;
+        call.documents().indexes().create_indexes(namespace, &[index]).await?;
     }
     Ok(())
 }
@@ -56,18 +59,23 @@ pub(super) async fn coll_mod(call: &Call<'_>) -> Result {
     let change = coll_mod::coll_mod(call.request, call.rt().wall_ms())?;
     let mut reply = None;
     for _ in 0..ATTEMPTS_MAX {
-        let found = documents.collection(&namespace).await?;
+        let found = documents.metadata().collection(&namespace).await?;
         check_uuid(&namespace, found.as_deref(), change.uuid)?;
         let collection = found.ok_or_else(|| not_found(&namespace))?;
         let options = change.apply(&options_of(&collection))?;
         if change.changes_options() {
-            documents.check_options(&namespace, &options, |all| call.authorize_reads(all)).await?;
+            documents
+                .namespaces()
+                .check_options(&namespace, &options, |all| call.authorize_reads(all))
+                .await?;
         }
         if let (Some(index), None) = (change.index, &reply) {
             let changed = super::indexes::modify(call, &namespace, index, change.is_dry_run);
             reply = Some(Reply::from(changed.await?));
         }
-        if !change.changes_options() || documents.set_options(&collection, &options).await? {
+        if !change.changes_options()
+            || documents.namespaces().set_options(&collection, &options).await?
+        {
             return Ok(reply.unwrap_or_default());
         }
     }
@@ -79,7 +87,7 @@ pub(super) async fn convert_to_capped(call: &Call<'_>) -> Result {
     let (namespace, cap) = (call.existing()?, collection::convert_to_capped(call.request)?);
     call.authorize(&[Read, Write, Create, Delete], &namespace)?;
     check_writable(&namespace)?;
-    call.documents().copy_as_capped(&namespace, None, &cap).await?;
+    call.documents().queries().copy_as_capped(&namespace, None, &cap).await?;
     Ok(Reply::default())
 }
 
@@ -88,6 +96,6 @@ pub(super) async fn clone_as_capped(call: &Call<'_>) -> Result {
     let (from, to) = (call.namespace()?, Namespace::new(call.common.database, to)?);
     call.authorize(&[Create, Write], &to)?;
     check_writable(&to)?;
-    call.documents().copy_as_capped(&from, Some(&to), &cap).await?;
+    call.documents().queries().copy_as_capped(&from, Some(&to), &cap).await?;
     Ok(Reply::default())
 }

@@ -31,14 +31,18 @@ pub(super) async fn set_filter(call: &Call<'_>) -> Result {
     let options = options.ok_or_else(|| Error::bad_value("the collection does not exist"))?;
     let SetFilter { example, indexes, description } = plan_cache::set_filter(call.request)?;
     let filter = IndexFilter { shape: shape(call, example, &options).await?, indexes, description };
-    call.documents().command_planners(&namespace, IndexCommand::SetFilter(filter)).await?;
+    call.documents()
+        .indexes()
+        .command_planners(&namespace, IndexCommand::SetFilter(filter))
+        .await?;
     Ok(Document::new().into())
 }
 
 pub(super) async fn list_filters(call: &Call<'_>) -> Result {
     let namespace = call.namespace()?;
     options(call, &namespace).await?;
-    let filters = call.documents().command_planners(&namespace, IndexCommand::List).await?;
+    let filters =
+        call.documents().indexes().command_planners(&namespace, IndexCommand::List).await?;
     let filters = Vec::from_iter(filters.into_iter().map(|filter| filter.description));
     Ok(doc! {"filters": filters}.into())
 }
@@ -52,7 +56,8 @@ pub(super) async fn describe(
 ) -> Result<Option<(u64, bool)>> {
     let Ok(Some(options)) = options(call, namespace).await else { return Ok(None) };
     let Ok(shape) = shape(call, example, &options).await else { return Ok(None) };
-    let filters = call.documents().command_planners(namespace, IndexCommand::List).await?;
+    let filters =
+        call.documents().indexes().command_planners(namespace, IndexCommand::List).await?;
     Ok(Some((shape, filters.iter().any(|filter| filter.shape == shape))))
 }
 
@@ -63,14 +68,15 @@ async fn clear_with(call: &Call<'_>, command: fn(Option<u64>) -> IndexCommand) -
             Some(example) => Some(shape(call, example, &options).await?),
             None => None,
         };
-        call.documents().command_planners(&namespace, command(shape)).await?;
+        call.documents().indexes().command_planners(&namespace, command(shape)).await?;
     }
     Ok(Document::new().into())
 }
 
 /// Returns the options of a collection, if it exists. Fails for a view or a time series.
 async fn options(call: &Call<'_>, namespace: &Namespace) -> Result<Option<Document>> {
-    let options = call.documents().collection(namespace).await?.as_deref().map(options_of);
+    let options =
+        call.documents().metadata().collection(namespace).await?.as_deref().map(options_of);
     match options.as_ref().map(Kind::of) {
         Some(Kind::View | Kind::TimeSeries) => Err(DocumentError::of_view(namespace)),
         _ => Ok(options),

@@ -39,7 +39,7 @@ async fn plan_find(call: &Call<'_>, namespace: &Namespace, find: Find) -> Result
         );
     }
     let options = read_options(call, find.options);
-    call.documents().find(namespace, &find.query, &options).await
+    call.documents().queries().find(namespace, &find.query, &options).await
 }
 
 fn refuse_in_transaction(call: &Call<'_>, is_used: bool, feature: &str) -> Result<()> {
@@ -70,15 +70,18 @@ fn read_options(call: &Call<'_>, options: Options) -> ReadOptions {
 pub(super) async fn count(call: &Call<'_>) -> Result {
     let (namespace, find) = (call.namespace()?, read::count(call.request)?);
     let options = read_options(call, find.options);
-    let counted = call.documents().count(&namespace, &find.query, &options).await?;
+    let counted = call.documents().queries().count(&namespace, &find.query, &options).await?;
     Ok(Reply { time: Some(counted.time), ..doc! {"n": reply::count(counted.value)}.into() })
 }
 
 pub(super) async fn distinct(call: &Call<'_>) -> Result {
     let (namespace, (key, find)) = (call.namespace()?, read::distinct(call.request)?);
     let options = read_options(call, find.options);
-    let found =
-        call.documents().distinct(&namespace, key.as_bytes(), &find.query.filter, &options).await?;
+    let found = call
+        .documents()
+        .queries()
+        .distinct(&namespace, key.as_bytes(), &find.query.filter, &options)
+        .await?;
     let mut fields = DocumentBuilder::with_capacity(found.value.byte_len() + reply::ENVELOPE_BYTES);
     fields
         .append("values", found.value)
@@ -98,9 +101,9 @@ pub(super) async fn aggregate(call: &Call<'_>) -> Result {
     let Some(output) = query.output().cloned() else {
         return call.open(query, cursor.unwrap_or_default()).await;
     };
-    let is_new = call.documents().collection(&output).await?.is_none();
+    let is_new = call.documents().metadata().collection(&output).await?.is_none();
     let reply = call.open(query, cursor.unwrap_or_default()).await?;
-    if is_new && let Some(created) = call.documents().collection(&output).await? {
+    if is_new && let Some(created) = call.documents().metadata().collection(&output).await? {
         create_default_index(call, &output, &options_of(&created)).await?;
     }
     call.note_write(&output);
@@ -114,7 +117,8 @@ async fn plan_aggregate(call: &Call<'_>, aggregate: Aggregate) -> Result<Query> 
     input.iter().try_for_each(|input| call.authorize(&[Read], input))?;
     let mut options = read_options(call, aggregate.options);
     options.explains |= aggregate.explain;
-    let mut query = call.documents().aggregate(database, input.as_ref(), stages, &options).await?;
+    let mut query =
+        call.documents().queries().aggregate(database, input.as_ref(), stages, &options).await?;
     call.authorize_reads(&query.foreign_namespaces())?;
     ensure!(
         !call.common.is_strict || (!aggregate.explain && query.source().is_none_or(is_stable)),
@@ -177,7 +181,7 @@ async fn authorize_output(
         return call.authorize(&[Write, Create, Delete], output);
     }
     call.authorize(&[Read, Write], output)?;
-    match call.documents().collection(output).await? {
+    match call.documents().metadata().collection(output).await? {
         Some(_) => Ok(()),
         None => call.authorize(&[Create], output),
     }
@@ -210,14 +214,17 @@ pub(super) async fn get_more(call: &Call<'_>) -> Result {
     let caller = Caller { deadline: None, ..call.caller.clone() };
     let (documents, wait) = (call.frontend.core.documents(&caller), request.wait_ms);
     let wait = wait.map(|ms| ms * 1_000_000);
-    let batch = documents.get_more_within(request.id, &namespace, request.batch_size, wait).await?;
+    let batch = documents
+        .queries()
+        .get_more_within(request.id, &namespace, request.batch_size, wait)
+        .await?;
     call.reply_with_batch(batch, &namespace, false).await
 }
 
 pub(super) async fn kill_cursors(call: &Call<'_>) -> Result {
     let (mut killed, mut not_found, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
     for id in cursor::kill_cursors(call.request)? {
-        match call.documents().kill_cursor(id).await {
+        match call.documents().queries().kill_cursor(id).await {
             Ok(true) => killed.push(id),
             Ok(false) => not_found.push(id),
             Err(DocumentError::Unavailable { .. }) => unknown.push(id),

@@ -25,19 +25,22 @@ pub(super) async fn refresh(call: &Call<'_>) -> Result {
 pub(super) async fn end(call: &Call<'_>) -> Result {
     let sessions = call.parse(session::sessions).await?;
     if !sessions.is_empty() {
-        let closed = call.documents().kill_sessions(Sessions::Own(sessions));
+        let closed = call.documents().queries().kill_sessions(Sessions::Own(sessions));
         timeout(call.rt(), END_WITHIN, closed).await.unwrap_or(Ok(()))?;
     }
     Ok(Reply::default())
 }
 
 pub(super) async fn kill(call: &Call<'_>) -> Result {
-    call.documents().kill_sessions(Sessions::Own(call.parse(session::sessions).await?)).await?;
+    call.documents()
+        .queries()
+        .kill_sessions(Sessions::Own(call.parse(session::sessions).await?))
+        .await?;
     Ok(Reply::default())
 }
 
 pub(super) async fn kill_all(call: &Call<'_>) -> Result {
     let principals = session::users(call.request)?.into_iter().map(|name| format!("User:{name}"));
-    call.documents().kill_sessions(Sessions::OfUsers(principals.collect())).await?;
+    call.documents().queries().kill_sessions(Sessions::OfUsers(principals.collect())).await?;
     Ok(Reply::default())
 }

@@ -22,7 +22,10 @@ pub(super) async fn shard_collection(call: &Call<'_>) -> Result {
     call.authorize(&[Create, Alter], &namespace)?;
     check_shardable(namespace.database())?;
     check_writable(&namespace)?;
-    call.documents().shard_collection(&namespace, &request.key, request.shards).await?;
+    call.documents()
+        .namespaces()
+        .shard_collection(&namespace, &request.key, request.shards)
+        .await?;
     call.note_write(&namespace);
     Ok(doc! {"collectionsharded": namespace.as_str()}.into())
 }

@@ -13,11 +13,12 @@ const ERRORS_BYTES_MAX: usize = 64 << 10;
 
 pub(super) async fn validate_metadata(call: &Call<'_>) -> Result {
     let (request, documents) = (collection::validate_metadata(call.request)?, call.documents());
-    let mut databases = if request.is_strict { documents.databases().await? } else { Vec::new() };
+    let mut databases =
+        if request.is_strict { documents.metadata().databases().await? } else { Vec::new() };
     databases.retain(|name| request.database.is_none_or(|only| name == only));
     let (mut errors, mut has_more) = (ArrayBuilder::new(), false);
     'search: for database in databases {
-        for collection in documents.collections(&database).await? {
+        for collection in documents.metadata().collections(&database).await? {
             call.rt().yield_if_needed().await;
             let namespace = &collection.namespace;
             if request.collection.is_some_and(|only| namespace.collection() != only)
@@ -26,7 +27,7 @@ pub(super) async fn validate_metadata(call: &Call<'_>) -> Result {
             {
                 continue;
             }
-            let indexes = documents.indexes(namespace).await?.unwrap_or_default();
+            let indexes = documents.indexes().list_indexes(namespace).await?.unwrap_or_default();
             for index in indexes.iter().filter(|index| !is_stable(&index.spec)) {
                 has_more = errors.byte_len() > ERRORS_BYTES_MAX;
                 if has_more {

@@ -103,7 +103,7 @@ pub(super) async fn server_status(call: &Call<'_>) -> Result {
 pub(super) async fn top(call: &Call<'_>) -> Result {
     let core = &call.frontend.core;
     let permit = Some(core.memory.fetch_responses().take(TOP_CORE_BYTES * core.cores()).await);
-    let usage = call.documents().usage(None).await?;
+    let usage = call.documents().statistics().usage(None).await?;
     let mut totals = with_fields(&doc! {"note": "all times in microseconds"});
     for (name, usage) in usage {
         let exists = |namespace: &Namespace| core.catalog.borrow().collection(namespace).is_some();

@@ -19,9 +19,9 @@ pub(super) async fn within(
 ) -> Result {
     let (documents, id) = (call.documents(), id_of(call)?);
     let step = if place.starts {
-        documents.start_transaction(id, call.common.read_concern.state)?
+        documents.transactions().start_transaction(id, call.common.read_concern.state)?
     } else {
-        documents.continue_transaction(id).await?
+        documents.transactions().continue_transaction(id).await?
     };
     let inner = call.with_caller(step.caller(&call.caller));
     let mut reply = handle(&inner).await?;
@@ -33,14 +33,15 @@ pub(super) async fn within(
 
 pub(super) async fn commit(call: &Call<'_>) -> Result {
     if !transaction::has_token(call.request) {
-        call.documents().require_known_transaction(id_of(call)?)?;
+        call.documents().transactions().require_known_transaction(id_of(call)?)?;
     }
-    let time = call.documents().commit_transaction(id_of(call)?, token_of(call)?).await?;
+    let time =
+        call.documents().transactions().commit_transaction(id_of(call)?, token_of(call)?).await?;
     Ok(Reply { time: Some(time), ..Reply::default() })
 }
 
 pub(super) async fn abort(call: &Call<'_>) -> Result {
-    call.documents().abort_transaction(id_of(call)?, token_of(call)?).await?;
+    call.documents().transactions().abort_transaction(id_of(call)?, token_of(call)?).await?;
     Ok(Reply::default())
 }
 
@@ -61,14 +62,14 @@ pub(super) async fn add_events(
     statements: Vec<Statement>,
 ) -> Result<Written> {
     let (documents, mut written) = (call.documents(), Written::default());
-    let destination = documents.destination(topic).await?;
+    let destination = documents.transactions().destination(topic).await?;
     for statement in statements {
         let Statement::Insert(document) = statement else {
             return Err(Error::new(Code::ILLEGAL_OPERATION, "events can only be inserted").into());
         };
         let parse = compute(call.rt(), document.byte_len(), move || transaction::event(&document));
         let (event, partition) = parse.await??;
-        documents.add_event(destination, partition, event)?;
+        documents.transactions().add_event(destination, partition, event)?;
         written.outcomes.push(Outcome { count: 1, ..Outcome::default() });
         call.rt().yield_if_needed().await;
     }
@@ -83,7 +84,7 @@ pub(super) async fn commit_offsets(call: &Call<'_>) -> Result {
     for Processed { topic, topic_id, partition, offsets } in offsets {
         call.authorize_resource(Read, ResourceType::Topic, topic)?;
         let source = Source { topic, topic_id, partition };
-        let outcome = call.documents().add_offset(group, source, offsets).await?;
+        let outcome = call.documents().transactions().add_offset(group, source, offsets).await?;
         of_deleted += i32::from(outcome == OffsetOutcome::TopicDeleted);
     }
     reply.fields.append_some("ofDeletedTopics", (of_deleted > 0).then_some(of_deleted));

@@ -87,7 +87,7 @@ pub(super) async fn drop(call: &Call<'_>) -> Result {
 pub(super) async fn drop_all(call: &Call<'_>) -> Result {
     diagnostic::no_arguments(call.request)?;
     let database = database(call)?;
-    let names = call.documents().read_catalog(|it| names_of(it, Some(database))).await?;
+    let names = call.documents().metadata().read_catalog(|it| names_of(it, Some(database))).await?;
     for some in names.chunks(USER_DROPS_PER_CHANGE_MAX) {
         commit(call, AccountChange::Drop(some.to_vec())).await?;
     }
@@ -96,11 +96,11 @@ pub(super) async fn drop_all(call: &Call<'_>) -> Result {
 
 /// Waits until this node has every change of users. No other copy of them exists.
 pub(super) async fn refresh(call: &Call<'_>) -> Result {
-    call.documents().read_catalog(|_| Reply::default()).await
+    call.documents().metadata().read_catalog(|_| Reply::default()).await
 }
 
 async fn commit(call: &Call<'_>, change: AccountChange) -> Result {
-    call.documents().change_accounts(&change).await?;
+    call.documents().metadata().change_accounts(&change).await?;
     let (command, by) = (call.request.name(), &*call.caller.user);
     tracing::info!(command, user = call.request.value().as_str(), by, "users changed");
     Ok(Reply::default())
@@ -118,7 +118,7 @@ fn checked_name(name: &str) -> Result<&str> {
 }
 
 async fn database_of(call: &Call<'_>, user: &str) -> Result<Option<String>> {
-    call.documents().read_catalog(|it| Some(it.account(user)?.database.clone())).await
+    call.documents().metadata().read_catalog(|it| Some(it.account(user)?.database.clone())).await
 }
 
 /// Returns the user that the command names, which must exist in the command's database.
@@ -186,7 +186,7 @@ pub(super) async fn users_info(call: &Call<'_>) -> Result {
             names.iter().filter(exists).map(|it| it.name.to_owned()).collect()
         }
     };
-    let names = call.documents().read_catalog(select).await?;
+    let names = call.documents().metadata().read_catalog(select).await?;
     let bytes = names.iter().map(|name| size_of::<String>() + name.len()).sum();
     let (core, shows) = (Rc::downgrade(&call.frontend.core), Shown::from(&info));
     let describe =

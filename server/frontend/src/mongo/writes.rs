@@ -97,7 +97,7 @@ async fn authorize_targets(
         call.authorize(if is_read { &[Read, Write] } else { &[Write] }, &namespace)?;
         check_writable(&namespace)?;
         let must_exist = may_insert && !is_topic(&namespace) && !call.may(Create, &namespace);
-        if must_exist && call.documents().collection(&namespace).await?.is_none() {
+        if must_exist && call.documents().metadata().collection(&namespace).await?.is_none() {
             call.authorize(&[Create], &namespace)?;
         }
         targets.push(namespace);
@@ -137,7 +137,7 @@ async fn execute_runs(
     let Writes { operations, ordered, variables, keep_empty_timestamps } = writes;
     let retry_id = call.common.txn_number.and_then(|number| call.caller.transaction_id(number));
     if let Some(id) = retry_id {
-        call.documents().supersede(id);
+        call.documents().transactions().supersede(id);
     }
     let (mut operations, mut all) = (operations.into_iter().peekable(), Written::default());
     while let Some(Operation { target, statement }) = operations.next() {
@@ -190,9 +190,10 @@ async fn write_to(
     }
     let (documents, may_create) = (call.documents(), call.may(Create, namespace));
     let written = match projection {
-        None => documents.write(namespace, write, may_create).await?,
+        None => documents.writes().write(namespace, write, may_create).await?,
         Some(fields) => {
-            Box::pin(documents.find_and_modify(namespace, write, fields, may_create)).await?
+            Box::pin(documents.writes().find_and_modify(namespace, write, fields, may_create))
+                .await?
         }
     };
     call.note_write(namespace);

@@ -229,7 +229,10 @@ async fn execute_locally(
         Kind::AlterTopic => reply(kind, change(frontend, Change::Alter(decode(kind, meta)?)).await),
         Kind::DeleteTopic => {
             let (caller, request) = (Caller::default(), decode(kind, meta)?);
-            reply(kind, core.documents(&caller).delete_topic(request).await.map(|()| Done {}))
+            reply(
+                kind,
+                core.documents(&caller).namespaces().delete_topic(request).await.map(|()| Done {}),
+            )
         }
         Kind::AlterQuota => {
             reply(kind, done(core.change(Change::Quota(decode(kind, meta)?)).await))

@@ -11,7 +11,8 @@ mod tests;
 
 use super::{
     Catalog, CatalogError, Collection, DROPPED, Departure, Fate, Ids, Namespace, Plan, Renamed,
-    STAGING, Topic, TopicSettings, cluster::NewReplicas, namespace::topic_prefix, records,
+    STAGING, ShardMap, Topic, TopicSettings, cluster::NewReplicas, namespace::topic_prefix,
+    records,
 };
 use crate::keyed::Record;
 use bytes::Bytes;
@@ -144,6 +145,18 @@ impl Catalog {
     /// All databases by name, each with its number of collections.
     pub fn databases(&self) -> impl Iterator<Item = (&str, usize)> {
         self.counts.collections().iter().map(|(name, count)| (name.as_str(), *count))
+    }
+
+    /// Gives a sharded collection another map of its partitions, in this copy of the catalog only.
+    /// No record does that yet, so it serves the fake clusters of tests. Returns `None` if the
+    /// collection or one of the partitions is missing.
+    pub fn replace_shard_map(&mut self, topic_id: u64, map: ShardMap) -> Option<()> {
+        let mut topic = self.topic_by_id(topic_id)?.clone();
+        map.ranges()
+            .iter()
+            .try_for_each(|it| topic.partitions.get(it.number as usize).map(drop))?;
+        Arc::make_mut(topic.collection.as_mut()?).sharding.as_mut()?.map = map;
+        self.put_topic(topic.name.clone(), topic).ok().map(drop)
     }
 
     /// Plans a change. A new collection has `replication` replicas (0 for the default) of each

@@ -76,7 +76,7 @@ fn either_the_producer_or_the_collection_gets_a_provisional_topic() {
             let create = async {
                 core.rt.sleep(Duration::from_millis(20)).await;
                 let namespace = Namespace::parse(&name).expect("a valid name");
-                core.documents(&caller).create(&namespace, &Default::default()).await
+                core.documents(&caller).namespaces().create(&namespace, &Default::default()).await
             };
             winners.push(match futures_lite::future::zip(produce, create).await {
                 (Ok(_), Err(_)) => "producer",

@@ -78,13 +78,14 @@ fn upsert(filter: Document, fields: Document) -> Modify {
 }
 
 async fn execute(docs: Docs<'_>, write: Write) -> Result<u64> {
-    Ok(docs.write(&orders(), write, true).await?.outcomes[0].count)
+    Ok(docs.writes().write(&orders(), write, true).await?.outcomes[0].count)
 }
 
 async fn aggregate(docs: Docs<'_>, stage: Document, variables: Document) -> Result<Vec<Document>> {
     let options = ReadOptions { variables: Some(variables), ..ReadOptions::default() };
-    let query = docs.aggregate("shop", Some(&orders()), array![stage].view(), &options).await?;
-    Ok(docs.open(query, CursorOptions::default()).await?.documents)
+    let query =
+        docs.queries().aggregate("shop", Some(&orders()), array![stage].view(), &options).await?;
+    Ok(docs.queries().open(query, CursorOptions::default()).await?.documents)
 }
 
 /// Asserts that `work` waits for its turn on the pool, while an ordinary query does not.
@@ -101,7 +102,10 @@ async fn off_core<T>(docs: Docs<'_>, work: impl Future<Output = Result<T>>) -> T
 async fn insert_numbers(docs: Docs<'_>) {
     let statements =
         (1000..3000).map(|n| Statement::Insert(doc! {"_id": n, "n": n % 10})).collect();
-    docs.write(&orders(), Write { statements, ..Write::default() }, true).await.expect("written");
+    docs.writes()
+        .write(&orders(), Write { statements, ..Write::default() }, true)
+        .await
+        .expect("written");
 }
 
 #[test]
@@ -110,12 +114,17 @@ fn scan_of_100_pages_parses_its_filter_once_and_copies_only_matches() {
         insert_numbers(docs).await;
         let before = docs.core.shards.snapshot();
         let find = Find { filter: doc! {"n": 9}, ..Find::default() };
-        let query = docs.find(&orders(), &find, &ReadOptions::default()).await.expect("planned");
+        let query =
+            docs.queries().find(&orders(), &find, &ReadOptions::default()).await.expect("planned");
         let options = CursorOptions { batch_size: Some(2), ..CursorOptions::default() };
-        let mut batch = docs.open(query, options).await.expect("the query starts");
+        let mut batch = docs.queries().open(query, options).await.expect("the query starts");
         let mut results = batch.documents.clone();
         while batch.cursor != 0 {
-            batch = docs.get_more(batch.cursor, "shop.orders", Some(2)).await.expect("it goes on");
+            batch = docs
+                .queries()
+                .get_more(batch.cursor, "shop.orders", Some(2))
+                .await
+                .expect("it goes on");
             results.extend_from_slice(&batch.documents);
         }
         let expected = (1009..3000).step_by(10).map(|id| doc! {"_id": id, "n": 9});
@@ -134,9 +143,10 @@ fn read_of_one_id_is_one_request_without_stages() {
             let (before, options) = (docs.core.shards.snapshot(), ReadOptions::default());
             let is_plain = projection.is_empty();
             let find = Find { filter: doc! {"_id": 1}, projection, ..Find::default() };
-            let query = docs.find(&orders(), &find, &options).await.expect("planned");
+            let query = docs.queries().find(&orders(), &find, &options).await.expect("planned");
             assert_eq!(query.source().is_none(), is_plain, "a plain read has no pipeline");
-            let batch = docs.open(query, CursorOptions::default()).await.expect("it is read");
+            let batch =
+                docs.queries().open(query, CursorOptions::default()).await.expect("it is read");
             assert_eq!(batch.documents, [doc! {"_id": 1, "n": 400}]);
             let after = docs.core.shards.snapshot();
             assert_eq!((after.reads - before.reads, after.stages_parsed, after.copied), (1, 0, 0));
@@ -151,8 +161,10 @@ fn explain_counts_each_stage_and_its_subqueries() {
         let join = doc! {"from": "orders", "localField": "_id", "foreignField": "_id", "as": "j"};
         let stages = array![{"$lookup": &join}, {"$match": {"n": 9}}, {"$count": "all"}];
         let options = ReadOptions { explains: true, ..ReadOptions::default() };
-        let query = docs.aggregate("shop", Some(&orders()), stages.view(), &options).await;
-        let explained = docs.explain(query.expect("planned"), true).await.expect("executed");
+        let query =
+            docs.queries().aggregate("shop", Some(&orders()), stages.view(), &options).await;
+        let explained =
+            docs.queries().explain(query.expect("planned"), true).await.expect("executed");
         let subqueries =
             doc! {"count": 200, "collectionScans": 0, "keysExamined": 0, "docsExamined": 200};
         let expected = doc! {
@@ -194,8 +206,10 @@ fn long_reads_leave_the_core() {
             concern: ReadConcern::Committed,
             order: millpond_shard::Order::Keys,
         });
-        let shard =
-            ShardId { topic_id: docs.lookup(&orders()).expect("it exists").topic_id, number: 0 };
+        let shard = ShardId {
+            topic_id: docs.metadata().lookup(&orders()).expect("it exists").topic_id,
+            number: 0,
+        };
         // The router would keep a filter that can fail.
         let cluster_time = docs.core.cluster_time();
         let request = Request {
@@ -240,7 +254,8 @@ fn long_merge_variables_and_returned_fields_leave_the_core() {
         let delete =
             Modify { returns: Some(Image::Before), ..Modify::new(doc! {}, Action::Delete) };
         let found =
-            off_core(docs, docs.find_and_modify(&name, write(delete), &fields, false)).await;
+            off_core(docs, docs.writes().find_and_modify(&name, write(delete), &fields, false))
+                .await;
         assert_eq!(found.outcomes[0].document, Some(doc! {"_id": 1, "v": 160_801}));
     });
 }
@@ -271,8 +286,12 @@ fn reads_of_the_log_do_not_depend_on_the_number_of_change_streams() {
             let mut cursors = Vec::new();
             for _ in 0..watchers {
                 let (name, options) = (orders(), ReadOptions::default());
-                let query = docs.aggregate("shop", Some(&name), stages.view(), &options).await;
-                let first = docs.open(query.expect("it is valid"), CursorOptions::default()).await;
+                let query =
+                    docs.queries().aggregate("shop", Some(&name), stages.view(), &options).await;
+                let first = docs
+                    .queries()
+                    .open(query.expect("it is valid"), CursorOptions::default())
+                    .await;
                 cursors.push(first.expect("the stream opens").cursor);
             }
             let before = reads();
@@ -280,7 +299,8 @@ fn reads_of_the_log_do_not_depend_on_the_number_of_change_streams() {
                 assert_eq!(execute(docs, write(Statement::Insert(doc! {}))).await, Ok(1));
             }
             for cursor in cursors {
-                let batch = docs.get_more(cursor, "shop.orders", None).await.expect("it is open");
+                let batch =
+                    docs.queries().get_more(cursor, "shop.orders", None).await.expect("it is open");
                 assert_eq!(batch.documents.len(), WRITES);
             }
             counts.push(reads() - before);
@@ -301,14 +321,18 @@ fn commit_of_two_collections_and_an_event_waits_for_one_sync() {
         let place = async |session| {
             let caller = Caller { session: Some([session; 16]), ..Caller::default() };
             let id = caller.transaction_id(1).expect("it has a session");
-            let step = docs.start_transaction(id, ReadConcern::Committed)?;
+            let step = docs.transactions().start_transaction(id, ReadConcern::Committed)?;
             let within = step.caller(&caller);
             let docs = core.documents(&within);
             for collection in [&orders(), &stock] {
-                docs.write(collection, write(Statement::Insert(doc! {})), true).await?;
+                docs.writes().write(collection, write(Statement::Insert(doc! {})), true).await?;
             }
-            docs.add_event(docs.destination("placed").await?, None, Event::default())?;
-            core.documents(&caller).commit_transaction(id, step.succeed()).await
+            docs.transactions().add_event(
+                docs.transactions().destination("placed").await?,
+                None,
+                Event::default(),
+            )?;
+            core.documents(&caller).transactions().commit_transaction(id, step.succeed()).await
         };
         // Marks are the empty commits that an idle journal writes.
         let count = || log.stats().syncs - log.stats().marks;

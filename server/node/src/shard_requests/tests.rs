@@ -376,13 +376,16 @@ fn purged_collection_leaves_nothing_in_the_store() {
         shard.sleep(70).await;
         assert!(shard.core.shards.snapshot().store_bytes > 0);
         let (caller, name) = (Default::default(), Namespace::parse("shop.orders").expect("valid"));
-        assert_eq!(shard.core.documents(&caller).drop_collection(&name).await, Ok(true));
+        assert_eq!(
+            shard.core.documents(&caller).namespaces().drop_collection(&name).await,
+            Ok(true)
+        );
         let late = shard.execute(Operation::Write(inserts([1]))).await;
         let Ok(Response::Written(late)) = late else { panic!("{late:?}") };
         assert_eq!((late.outcomes[0].count, late.outcomes[0].error.is_some()), (0, true));
         let documents = shard.core.documents(&caller);
-        let dropped = documents.dropped().await.expect("a single node is available");
-        assert_eq!(documents.purge(&dropped, false).await, Ok(()));
+        let dropped = documents.namespaces().dropped().await.expect("a single node is available");
+        assert_eq!(documents.namespaces().purge(&dropped, false).await, Ok(()));
         let late = shard.execute(Operation::Write(inserts([1]))).await;
         assert_eq!(late, Err(ErrorKind::UnknownShard.into()));
         shard.sleep(70).await;

@@ -15,6 +15,7 @@ use std::{net::SocketAddr, rc::Rc};
 pub type Job = Box<dyn FnOnce(Rc<Router>) -> LocalBoxFuture<'static, ()> + Send>;
 
 /// A change of the catalog.
+#[derive(Clone)]
 pub enum Change {
     /// Creates, alters, renames or drops collections.
     Collection(CollectionChange),

@@ -101,6 +101,9 @@ print("written", flush=True)
 input()
 
 for collection in collections:
+    # An index that was not flushed is built again, and only a query with a hint waits for that.
+    for name in collection.index_information():
+        collection.find_one({}, hint=name)
     check_costs(collection)
 with fails(11000):
     db.users.insert_one({"mail": "b"})

@@ -193,7 +193,7 @@ impl Client {
         let attempt = || {
             let write = write.clone();
             self.call(async move |documents| {
-                let written = documents.write(&namespace(), write, false).await?;
+                let written = documents.writes().write(&namespace(), write, false).await?;
                 Ok((written.outcomes, written.time))
             })
         };
@@ -240,8 +240,8 @@ impl Client {
         let found = self.call(async move |documents| {
             let find = Find { filter, ..Find::default() };
             let options = ReadOptions { concern, ..ReadOptions::default() };
-            let query = documents.find(&namespace(), &find, &options).await?;
-            documents.open(query, CursorOptions::default()).await
+            let query = documents.queries().find(&namespace(), &find, &options).await?;
+            documents.queries().open(query, CursorOptions::default()).await
         });
         let batch = match found.await {
             Ok(batch) => batch,

@@ -87,7 +87,11 @@ impl Cluster {
         let (first, later) = all.split_at(if plan.begins_unreplicated { 1 } else { all.len() });
         this.join(first, first.len());
         this.on_any_core("the collection is created", async |core| {
-            core.documents(&Caller::default()).create(&namespace(), &Document::new()).await.is_ok()
+            core.documents(&Caller::default())
+                .namespaces()
+                .create(&namespace(), &Document::new())
+                .await
+                .is_ok()
         });
         for number in 0..CLIENT_COUNT {
             let workload = Rc::clone(&this.workload);
@@ -236,7 +240,13 @@ impl Cluster {
                 let index = [Index::parse(spec, None).unwrap()];
                 core.rt.clone().spawn("create index", SchedulingClass::Serve, async move {
                     let caller = Caller::default();
-                    if core.documents(&caller).create_indexes(&namespace(), &index).await.is_ok() {
+                    if core
+                        .documents(&caller)
+                        .indexes()
+                        .create_indexes(&namespace(), &index)
+                        .await
+                        .is_ok()
+                    {
                         marks.mark("indexes created");
                     }
                 });
@@ -245,7 +255,8 @@ impl Cluster {
                 core.rt.clone().spawn("drop index", SchedulingClass::Serve, async move {
                     let (caller, names) = (Caller::default(), vec![name.to_owned()]);
                     // The indexes that remain are checked, whatever the outcome.
-                    let _ = core.documents(&caller).drop_indexes(&namespace(), names).await;
+                    let _ =
+                        core.documents(&caller).indexes().drop_indexes(&namespace(), names).await;
                 });
             }
             (_, None) => {}

@@ -28,7 +28,12 @@ fn deposed_leader_serves_only_reads_that_may_be_stale() {
         cores.find(|(node, core)| *node != deposed && core.id() == CoreId(0)).unwrap();
     let inserted = cluster.nodes.sim.block_on(node, |_| async move {
         let insert = write(Statement::Insert(doc! { "_id": 99 }));
-        new.documents(&Caller::default()).write(&namespace(), insert, false).await.unwrap().time
+        new.documents(&Caller::default())
+            .writes()
+            .write(&namespace(), insert, false)
+            .await
+            .unwrap()
+            .time
     });
     let cluster_time = inserted.unwrap();
 

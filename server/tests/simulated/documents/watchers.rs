@@ -78,14 +78,18 @@ impl Watcher {
             if cursor != 0 {
                 let name = collection.map_or("shop.$cmd.aggregate".into(), |it| it.to_string());
                 let size = Some(size as u64);
-                return documents.get_more_within(cursor, &name, size, Some(WAIT_NS)).await;
+                return documents
+                    .queries()
+                    .get_more_within(cursor, &name, size, Some(WAIT_NS))
+                    .await;
             }
             let token = token.as_ref().map(|token| ValueRef::Document(token.view()));
             let stages =
                 array![{"$changeStream": {"resumeAfter": token, "fullDocument": "updateLookup"}}];
             let options = ReadOptions::default();
-            let query = documents.aggregate("shop", collection.as_ref(), stages.view(), &options);
-            documents.open(query.await?, CursorOptions::default()).await
+            let query =
+                documents.queries().aggregate("shop", collection.as_ref(), stages.view(), &options);
+            documents.queries().open(query.await?, CursorOptions::default()).await
         });
         request.await
     }

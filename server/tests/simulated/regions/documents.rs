@@ -31,9 +31,9 @@ pub(super) async fn find(core: SimCore, name: &str, filter: Document) -> Option<
     let (caller, find) = (caller_at(&core, None), Find { filter, ..Find::default() });
     let (documents, find) = (core.documents(&caller), Find { sort: doc! {"_id": 1}, ..find });
     let options = ReadOptions { concern: ReadConcern::Linearizable, ..ReadOptions::default() };
-    let query = documents.find(&namespace(name), &find, &options).await.ok()?;
+    let query = documents.queries().find(&namespace(name), &find, &options).await.ok()?;
     let all = CursorOptions { batch_size: Some(1 << 20), ..CursorOptions::default() };
-    Some(documents.open(query, all).await.ok()?.documents)
+    Some(documents.queries().open(query, all).await.ok()?.documents)
 }
 
 fn caller_at(core: &SimCore, session: Option<[u8; 16]>) -> Caller {
@@ -92,7 +92,7 @@ impl Client {
         let write = Write { statements: vec![statement], retry_id, ..Write::default() };
         let response = self.call(core, async move |core| {
             let caller = caller_at(&core, None);
-            core.documents(&caller).write(&namespace(subject.name), write, true).await
+            core.documents(&caller).writes().write(&namespace(subject.name), write, true).await
         });
         match response.await {
             Some(Ok(written)) => {
@@ -136,12 +136,13 @@ impl Client {
         let response = self.call(core, async move |core| {
             let caller = caller_at(&core, session);
             let (outside, number) = (core.documents(&caller), caller.transaction_id(id)?);
-            let step = outside.start_transaction(number, ReadConcern::Committed).ok()?;
+            let step =
+                outside.transactions().start_transaction(number, ReadConcern::Committed).ok()?;
             let (within, write) = (step.caller(&caller), Write { statements, ..Write::default() });
             let written =
-                core.documents(&within).write(&namespace(subject.name), write, true).await;
+                core.documents(&within).writes().write(&namespace(subject.name), write, true).await;
             written.ok().filter(|it| it.outcomes.iter().all(|it| it.error.is_none()))?;
-            Some(outside.commit_transaction(number, step.succeed()).await)
+            Some(outside.transactions().commit_transaction(number, step.succeed()).await)
         });
         write.verdict = match response.await {
             Some(Some(Ok(_))) => {

@@ -50,7 +50,10 @@ impl World {
         self.in_region(0, "the index is created", |core| {
             let index = Index::parse(spec, None).unwrap();
             async move {
-                core.documents(&Caller::default()).create_indexes(&namespace(name), &[index]).await
+                core.documents(&Caller::default())
+                    .indexes()
+                    .create_indexes(&namespace(name), &[index])
+                    .await
             }
         });
     }
@@ -59,7 +62,11 @@ impl World {
     fn await_index(&self, name: &'static str) {
         for region in 0..3 {
             self.in_region(region, "the index is copied", |core| async move {
-                let all = core.documents(&Caller::default()).indexes(&namespace(name)).await;
+                let all = core
+                    .documents(&Caller::default())
+                    .indexes()
+                    .list_indexes(&namespace(name))
+                    .await;
                 let all = all.ok().flatten().unwrap_or_default();
                 matches!(&all[..], [index] if index.is_ready).then_some(()).ok_or(all)
             });
@@ -207,7 +214,10 @@ fn copy_drops_an_index_that_refuses_a_document_of_the_lost_home() {
     world.create_index(name, &doc! {"key": {"a": 1, "b": 1}, "name": "ab"});
     world.await_index(name);
     world.in_region(0, "the index is dropped", |core| async move {
-        core.documents(&Caller::default()).drop_indexes(&namespace(name), vec!["ab".into()]).await
+        core.documents(&Caller::default())
+            .indexes()
+            .drop_indexes(&namespace(name), vec!["ab".into()])
+            .await
     });
     let both = || vec![Value::from(1), Value::from(2)];
     world.insert_in(0, name, doc! {"_id": 1, "a": both(), "b": both()});

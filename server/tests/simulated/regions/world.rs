@@ -74,8 +74,12 @@ async fn create(core: SimCore, subject: Subject, plan: Plan) -> Result<(), Strin
     }
     let (documents, name) = (core.documents(&caller), namespace(subject.name));
     let created = match partitions.into() {
-        1 => documents.create(&name, &Document::new()).await.map(drop),
-        n => documents.shard_collection(&name, &doc! {"_id": "hashed"}, Some(n)).await.map(drop),
+        1 => documents.namespaces().create(&name, &Document::new()).await.map(drop),
+        n => documents
+            .namespaces()
+            .shard_collection(&name, &doc! {"_id": "hashed"}, Some(n))
+            .await
+            .map(drop),
     };
     created.map_err(|error| error.to_string())?;
     if plan.is_compacted {

@@ -69,8 +69,8 @@ impl Command {
         let (documents, find) =
             (self.core.documents(&self.caller), Find { filter, ..<_>::default() });
         let options = ReadOptions { concern, ..ReadOptions::default() };
-        let query = documents.find(&namespace(), &find, &options).await?;
-        let batch = documents.open(query, CursorOptions::default()).await?;
+        let query = documents.queries().find(&namespace(), &find, &options).await?;
+        let batch = documents.queries().open(query, CursorOptions::default()).await?;
         Ok((batch.documents.iter().map(Account::of).collect(), batch))
     }
 
@@ -89,7 +89,7 @@ impl Command {
         let write =
             Write { statements: vec![Modify::new(filter, action).into()], ..<_>::default() };
         let mut written =
-            self.core.documents(&self.caller).write(&namespace(), write, false).await?;
+            self.core.documents(&self.caller).writes().write(&namespace(), write, false).await?;
         let outcome = written.outcomes.pop().unwrap();
         outcome
             .error
@@ -135,7 +135,11 @@ impl Command {
             let (key, value) =
                 (Some(from.to_string().into()), Some(format!(r#"{{"id":{id}}}"#).into()));
             let event = Event { key, value, headers: Vec::new() };
-            documents.add_event(documents.destination(LEDGER).await?, None, event)?;
+            documents.transactions().add_event(
+                documents.transactions().destination(LEDGER).await?,
+                None,
+                event,
+            )?;
         }
         Ok(())
     }
@@ -212,7 +216,7 @@ impl Client {
     ) -> Option<(T, Option<RecoveryToken>)> {
         let begun = self.call(node, async move |command| {
             let documents = command.core.documents(&command.caller);
-            let step = documents.start_transaction(id, ReadConcern::Committed)?;
+            let step = documents.transactions().start_transaction(id, ReadConcern::Committed)?;
             let value = body(Command { caller: step.caller(&command.caller), ..command }).await?;
             Ok((value, step.succeed()))
         });
@@ -262,7 +266,7 @@ impl Client {
         let body = async move |command: Command| {
             let documents = command.core.documents(&command.caller);
             let source = millpond_router::Source { topic: LEDGER, topic_id: None, partition: 0 };
-            let added = documents.add_offset(GROUP, source, first..first + 1).await;
+            let added = documents.transactions().add_offset(GROUP, source, first..first + 1).await;
             if matches!(&added, Err(DocumentError::Failed(it)) if it.code == Code::STALE_EPOCH) {
                 command.workload.marks.mark("offsets refused");
                 command.workload.next_offset.update(|next| next.max(first + 1));
@@ -272,7 +276,7 @@ impl Client {
                 statements: vec![Statement::Insert(doc! {"offset": first as i64})],
                 ..<_>::default()
             };
-            let written = documents.write(&consumed(), write, true).await?;
+            let written = documents.writes().write(&consumed(), write, true).await?;
             written.outcomes[0].error.clone().map_or(Ok(()), |error| Err((*error).into()))
         };
         // The clients learn of a commit only when their next attempt is refused.
@@ -290,7 +294,12 @@ impl Client {
     ) -> Verdict {
         let attempt = async |node| {
             let commit = async move |command: Command| {
-                command.core.documents(&command.caller).commit_transaction(id, token).await
+                command
+                    .core
+                    .documents(&command.caller)
+                    .transactions()
+                    .commit_transaction(id, token)
+                    .await
             };
             match self.call(node, commit).await.inspect_err(|error| self.check_failure(error)) {
                 Ok(time) => Verdict::Committed(time),
@@ -374,6 +383,7 @@ impl Client {
             let (documents, name) = (command.core.documents(&command.caller), namespace());
             if cursor != 0 {
                 return documents
+                    .queries()
                     .get_more_within(cursor, name.as_str(), None, Some(80_000_000))
                     .await;
             }
@@ -381,8 +391,9 @@ impl Client {
             let stages =
                 array![{"$changeStream": {"resumeAfter": token, "fullDocument": "updateLookup"}}];
             let options = ReadOptions::default();
-            let query = documents.aggregate("bank", Some(&name), stages.view(), &options).await?;
-            documents.open(query, CursorOptions::default()).await
+            let query =
+                documents.queries().aggregate("bank", Some(&name), stages.view(), &options).await?;
+            documents.queries().open(query, CursorOptions::default()).await
         });
         let Ok(batch) = next.await else { return stream.0 = 0 };
         *stream = (batch.cursor, batch.resume_token);

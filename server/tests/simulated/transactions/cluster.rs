@@ -59,7 +59,11 @@ async fn open_bank(core: SimCore, shards: u64) -> Option<()> {
     let topic = CreateTopic { name, partitions: 2, if_not_exists: true, ..CreateTopic::default() };
     core.change(Change::Create(topic)).await.ok()?;
     let documents = core.documents(&caller);
-    documents.shard_collection(&namespace(), &doc! {"_id": "hashed"}, Some(shards)).await.ok()?;
+    documents
+        .namespaces()
+        .shard_collection(&namespace(), &doc! {"_id": "hashed"}, Some(shards))
+        .await
+        .ok()?;
     let short = |name: &str| Setting { name: name.into(), value: "700".into(), ..<_>::default() };
     let settings = vec![short("segment.ms"), short("delete.retention.ms")];
     let alter = AlterTopic { name: namespace().to_string(), settings, ..AlterTopic::default() };
@@ -67,7 +71,7 @@ async fn open_bank(core: SimCore, shards: u64) -> Option<()> {
     let account =
         |n| Statement::Insert(doc! {"_id": n, "number": n, "balance": BALANCE, "list": []});
     let write = Write { statements: (0..ACCOUNTS as i32).map(account).collect(), ..<_>::default() };
-    documents.write(&namespace(), write, false).await.ok().map(drop)
+    documents.writes().write(&namespace(), write, false).await.ok().map(drop)
 }
 
 /// Returns the keys and the values of each index. Their times depend on when a replica built it.
@@ -219,8 +223,8 @@ impl Cluster {
                 .await
                 .ok()?;
             let options = ReadOptions { concern: ReadConcern::Linearizable, ..<_>::default() };
-            let query = documents.find(&name, &Find::default(), &options).await.ok()?;
-            let batch = documents.open(query, CursorOptions::default()).await.ok()?;
+            let query = documents.queries().find(&name, &Find::default(), &options).await.ok()?;
+            let batch = documents.queries().open(query, CursorOptions::default()).await.ok()?;
             let ids =
                 batch.documents.iter().flat_map(|it| it.get("ids").unwrap().as_array().unwrap());
             let mut ids = Vec::from_iter(ids.map(|id| id.as_i64().unwrap() as u64));
@@ -235,8 +239,14 @@ impl Cluster {
             let (caller, find) =
                 (Caller::default(), Find { sort: doc! {"offset": 1}, ..<_>::default() });
             let options = ReadOptions { concern: ReadConcern::Linearizable, ..<_>::default() };
-            let query = core.documents(&caller).find(&consumed(), &find, &options).await.ok()?;
-            let batch = core.documents(&caller).open(query, CursorOptions::default()).await.ok()?;
+            let query =
+                core.documents(&caller).queries().find(&consumed(), &find, &options).await.ok()?;
+            let batch = core
+                .documents(&caller)
+                .queries()
+                .open(query, CursorOptions::default())
+                .await
+                .ok()?;
             batch.documents.iter().map(|it| it.get("offset")?.as_i64()).collect::<Option<Vec<_>>>()
         });
         let count = processed.len() as u64;
@@ -279,8 +289,8 @@ impl Cluster {
             let (documents, index) = (core.documents(&caller), Index::parse(&spec, None).unwrap());
             // The reads check the index, whatever the outcome.
             let _ = match drops {
-                true => documents.drop_indexes(&namespace(), vec!["n".into()]).await,
-                false => documents.create_indexes(&namespace(), &[index]).await.map(drop),
+                true => documents.indexes().drop_indexes(&namespace(), vec!["n".into()]).await,
+                false => documents.indexes().create_indexes(&namespace(), &[index]).await.map(drop),
             };
         });
     }
@@ -306,8 +316,14 @@ impl Cluster {
             let (caller, find) =
                 (Caller::default(), Find { sort: doc! {"_id": 1}, ..<_>::default() });
             let options = ReadOptions { concern: ReadConcern::Linearizable, ..<_>::default() };
-            let query = core.documents(&caller).find(&namespace(), &find, &options).await.ok()?;
-            let batch = core.documents(&caller).open(query, CursorOptions::default()).await.ok()?;
+            let query =
+                core.documents(&caller).queries().find(&namespace(), &find, &options).await.ok()?;
+            let batch = core
+                .documents(&caller)
+                .queries()
+                .open(query, CursorOptions::default())
+                .await
+                .ok()?;
             Some(Vec::from_iter(batch.documents.iter().map(Account::of)))
         });
         let id_of = |event: millpond_batch::Record| {

@@ -58,16 +58,17 @@ impl Command {
     }
 
     async fn write_receipts(&self, write: Write) -> Result<()> {
-        let written = self.core.documents(&self.caller).write(&namespace(), write, true).await?;
+        let written =
+            self.core.documents(&self.caller).writes().write(&namespace(), write, true).await?;
         written.outcomes.into_iter().find_map(|it| it.error).map_or(Ok(()), |it| Err((*it).into()))
     }
 
     async fn receipts(&self, name: &Namespace, concern: ReadConcern) -> Result<Vec<u64>> {
         let (documents, options) =
             (self.core.documents(&self.caller), ReadOptions { concern, ..<_>::default() });
-        let query = documents.find(name, &Find::default(), &options).await?;
+        let query = documents.queries().find(name, &Find::default(), &options).await?;
         let all = CursorOptions { batch_size: Some(10_000), ..<_>::default() };
-        let ids = documents.open(query, all).await?.documents.into_iter();
+        let ids = documents.queries().open(query, all).await?.documents.into_iter();
         let ids = ids.map(|it| it.get("_id").unwrap().as_i64().unwrap());
         Ok(ids.map(|id| u64::try_from(id).expect("no read sees an outbox")).collect())
     }
@@ -75,14 +76,14 @@ impl Command {
     /// Purges the oldest dropped collection if it is settled, and first notes its contents.
     async fn purge(&self) -> Result<()> {
         let documents = self.core.documents(&self.caller);
-        let mut oldest = documents.dropped().await?;
+        let mut oldest = documents.namespaces().dropped().await?;
         oldest.truncate(1);
         oldest.retain(|it| self.core.cluster_time().ms() - it.dropped_ms > SETTLED_MS);
         for it in &oldest {
             let name = Namespace::new(DROPPED, &format!("{:012}", it.id())).unwrap();
             let ids = self.receipts(&name, ReadConcern::Linearizable).await?;
             self.workload.receipts.borrow_mut().dropped.entry(it.id()).or_insert(ids);
-            documents.purge(&oldest, false).await?;
+            documents.namespaces().purge(&oldest, false).await?;
             self.workload.marks.mark("collections purged");
         }
         Ok(())
@@ -92,12 +93,12 @@ impl Command {
     pub(super) async fn all_receipts(&self) -> Result<Vec<u64>> {
         let documents = self.core.documents(&self.caller);
         let mut kept = self.workload.receipts.borrow().dropped.clone();
-        for it in documents.dropped().await? {
+        for it in documents.namespaces().dropped().await? {
             let name = Namespace::new(DROPPED, &format!("{:012}", it.id())).unwrap();
             kept.insert(it.id(), self.receipts(&name, ReadConcern::Linearizable).await?);
         }
         let mut all = Vec::from_iter(kept.into_values().flatten());
-        let archived = documents.collections("archive").await?;
+        let archived = documents.metadata().collections("archive").await?;
         for name in archived.iter().map(|it| &it.namespace).chain([&namespace()]) {
             all.extend(self.receipts(name, ReadConcern::Linearizable).await?);
         }
@@ -115,16 +116,21 @@ impl Client {
             let _running = command.workload.name_changes.clone();
             let (documents, name) = (command.core.documents(&command.caller), namespace());
             match way {
-                0 => documents.drop_collection(&name).await.map(|_| "drops"),
+                0 => documents.namespaces().drop_collection(&name).await.map(|_| "drops"),
                 1 => {
                     let to = Namespace::new("archive", &number.to_string()).unwrap();
-                    documents.rename(&name, &to, false).await.map(|()| "renames")
+                    documents.namespaces().rename(&name, &to, false).await.map(|()| "renames")
                 }
                 2 => {
                     let (stages, options) = (array![{"$out": "receipts"}], ReadOptions::default());
                     let empty = Namespace::parse("bank.nothing").unwrap();
-                    let query = documents.aggregate("bank", Some(&empty), stages.view(), &options);
-                    documents.open(query.await?, <_>::default()).await.map(|_| "outputs")
+                    let query = documents.queries().aggregate(
+                        "bank",
+                        Some(&empty),
+                        stages.view(),
+                        &options,
+                    );
+                    documents.queries().open(query.await?, <_>::default()).await.map(|_| "outputs")
                 }
                 _ => command.purge().await.map(|()| "attempts to purge"),
             }
@@ -188,14 +194,18 @@ impl Client {
             let documents = command.core.documents(&command.caller);
             if cursor != 0 {
                 let name = "bank.$cmd.aggregate";
-                return documents.get_more_within(cursor, name, None, Some(80_000_000)).await;
+                return documents
+                    .queries()
+                    .get_more_within(cursor, name, None, Some(80_000_000))
+                    .await;
             }
             let token = token.as_ref().map(|token| ValueRef::Document(token.view()));
             let only_receipts = doc! {"ns.coll": "receipts", "documentKey": {"$exists": true}};
             let stages =
                 array![{"$changeStream": {"resumeAfter": token}}, {"$match": only_receipts}];
-            let query = documents.aggregate("bank", None, stages.view(), &<_>::default()).await?;
-            documents.open(query, CursorOptions::default()).await
+            let query =
+                documents.queries().aggregate("bank", None, stages.view(), &<_>::default()).await?;
+            documents.queries().open(query, CursorOptions::default()).await
         });
         let next = next.await;
         let receipts = &mut *self.workload.receipts.borrow_mut();

@@ -35,20 +35,25 @@ fn time_writes_and_commits(cluster: &Cluster) -> (u64, u64) {
         for round in 0..40 {
             core.rt.sleep(Duration::from_millis(50)).await;
             let began = core.rt.mono();
-            outside.write(&namespace(), inserts(round, "plain"), false).await.ok()?;
+            outside.writes().write(&namespace(), inserts(round, "plain"), false).await.ok()?;
             write_ns += core.rt.mono() - began;
 
             core.rt.sleep(Duration::from_millis(50)).await;
             let id = caller.transaction_id(round + 1)?;
-            let step = outside.start_transaction(id, ReadConcern::Committed).ok()?;
+            let step = outside.transactions().start_transaction(id, ReadConcern::Committed).ok()?;
             let within = step.caller(&caller);
             let documents = core.documents(&within);
-            documents.write(&namespace(), inserts(round, "atomic"), false).await.ok()?;
+            documents.writes().write(&namespace(), inserts(round, "atomic"), false).await.ok()?;
             documents
-                .add_event(documents.destination(LEDGER).await.ok()?, None, Event::default())
+                .transactions()
+                .add_event(
+                    documents.transactions().destination(LEDGER).await.ok()?,
+                    None,
+                    Event::default(),
+                )
                 .ok()?;
             let began = core.rt.mono();
-            outside.commit_transaction(id, step.succeed()).await.ok()?;
+            outside.transactions().commit_transaction(id, step.succeed()).await.ok()?;
             commit_ns += core.rt.mono() - began;
         }
         Some((write_ns, commit_ns))
@@ -65,22 +70,25 @@ fn syncs_of_commits(cluster: &Cluster, collection: &Namespace, count: u64) -> u6
                 let outside = core.documents(&caller);
                 for round in rounds {
                     let id = caller.transaction_id(round + 1)?;
-                    let step = outside.start_transaction(id, ReadConcern::Committed).unwrap();
+                    let step = outside
+                        .transactions()
+                        .start_transaction(id, ReadConcern::Committed)
+                        .unwrap();
                     let within = step.caller(&caller);
                     let documents = core.documents(&within);
                     let write = Write {
                         statements: vec![insert(round, 0), insert(round, 1)],
                         ..<_>::default()
                     };
-                    documents.write(&collection, write, true).await.unwrap();
+                    documents.writes().write(&collection, write, true).await.unwrap();
                     if round == 0 {
                         let (name, beside) = ("placed".into(), collection.to_string());
                         let topic = CreateTopic { name, beside, ..CreateTopic::default() };
                         core.change(Change::Create(topic)).await.unwrap();
                     }
-                    let topic = documents.destination("placed").await.unwrap();
-                    documents.add_event(topic, None, Event::default()).unwrap();
-                    outside.commit_transaction(id, step.succeed()).await.unwrap();
+                    let topic = documents.transactions().destination("placed").await.unwrap();
+                    documents.transactions().add_event(topic, None, Event::default()).unwrap();
+                    outside.transactions().commit_transaction(id, step.succeed()).await.unwrap();
                 }
                 Some(())
             }

@@ -1,0 +1,248 @@
+//! Lists, creates, changes and drops the indexes of a collection. Each shard has its own.
+//!
+//! The first shard changes last, so repeating an interrupted command completes it. Until then, an
+//! index that only some shards have is listed as not ready.
+
+use super::Indexes;
+use crate::{
+    address::Address,
+    collection::shard_key_of,
+    error::{DocumentError, Result},
+    target::Target,
+};
+use millpond_bson::Document;
+use millpond_metadata::catalog::{Collection, Namespace, regions::Mode};
+use millpond_query::{Code, Error, index::Index, plan::IndexFilter};
+use millpond_shard::indexes::{IndexCommand, IndexStatus};
+
+impl Indexes<'_> {
+    /// Returns the indexes of a collection, without that on `_id`; `None` if it does not exist.
+    /// Sizes and accesses are the sums of all shards.
+    pub async fn list_indexes(self, namespace: &Namespace) -> Result<Option<Vec<IndexStatus>>> {
+        let all = self.all_indexes(namespace).await?;
+        Ok(all.map(|all| all.into_iter().filter(|index| !index.is_for_vectors()).collect()))
+    }
+
+    /// Like [`Self::list_indexes`], with the vector indexes.
+    pub(crate) async fn all_indexes(
+        self,
+        namespace: &Namespace,
+    ) -> Result<Option<Vec<IndexStatus>>> {
+        while let Some(target) = self.metadata().resolve(namespace).await? {
+            if let Some(lists) = self.command_shards(target.shards(), IndexCommand::List).await? {
+                return Ok(lists.into_iter().reduce(add_up));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Creates those of the indexes that a collection lacks, all or none, and waits until queries
+    /// can use them. Writes go on meanwhile. Returns the numbers of indexes before and after.
+    pub async fn create_indexes(
+        self,
+        namespace: &Namespace,
+        indexes: &[Index],
+    ) -> Result<(usize, usize)> {
+        let target = self.existing(namespace).await?;
+        indexes.iter().try_for_each(|index| check_shard_key(&target.collection, index))?;
+        let before = self.command_first(&target, IndexCommand::List).await?;
+        let exists = |new: &Index| before.iter().any(|it| it.is_ready && it.spec == *new.spec());
+        if !indexes.iter().all(exists) {
+            self.check_region(&target, indexes)?;
+        }
+        let specs = indexes.iter().map(|index| index.spec().clone()).collect();
+        let created = self.command_all(&target, IndexCommand::Create(specs)).await;
+        if target.shards().len() > 1
+            && matches!(&created, Err(DocumentError::Failed(error)) if !is_conflict(error))
+        {
+            let is_new = |index: &&Index| !before.iter().any(|old| name_of(old) == index.name());
+            let new = indexes.iter().filter(is_new).map(|index| index.name().to_owned());
+            self.command_all(&target, IndexCommand::Drop(new.collect())).await?;
+        }
+        let count = |all: &[IndexStatus]| {
+            all.iter().filter(|it| it.is_ready && !it.is_for_vectors()).count()
+        };
+        Ok((count(&before), count(&created?)))
+    }
+
+    /// Drops those of the indexes with these names that exist.
+    pub async fn drop_indexes(self, namespace: &Namespace, names: Vec<String>) -> Result<()> {
+        let target = self.existing(namespace).await?;
+        self.check_region(&target, &[])?;
+        self.command_all(&target, IndexCommand::Drop(names)).await.map(drop)
+    }
+
+    /// Replaces options of an index that leave its keys as they are.
+    pub async fn alter_index(
+        self,
+        namespace: &Namespace,
+        index: &Index,
+        options: Document,
+    ) -> Result<()> {
+        let target = self.existing(namespace).await?;
+        let altered = index.with_options(&options)?;
+        check_shard_key(&target.collection, &altered)?;
+        self.check_region(&target, &[altered])?;
+        let alter = IndexCommand::Alter(index.name().to_owned(), options);
+        self.command_all(&target, alter).await.map(drop)
+    }
+
+    /// Executes a command about cached plans or index filters at the leaders of all shards, and
+    /// returns the index filters of the first.
+    pub async fn command_planners(
+        self,
+        namespace: &Namespace,
+        command: IndexCommand,
+    ) -> Result<Vec<IndexFilter>> {
+        let Some(target) = self.metadata().resolve(namespace).await? else { return Ok(Vec::new()) };
+        let lists = self.shards().at_shards(target.shards(), &command).await?;
+        Ok(lists.into_iter().flatten().next().map(|list| list.filters).unwrap_or_default())
+    }
+
+    /// Returns the specifications of the indexes that are ready, with the vector indexes.
+    pub async fn index_specs(self, namespace: &Namespace) -> Result<Vec<Document>> {
+        let all = self.all_indexes(namespace).await?;
+        let all = all.ok_or_else(|| DocumentError::not_found(namespace))?;
+        Ok(all.into_iter().filter(|it| it.is_ready).map(|it| it.spec).collect())
+    }
+
+    /// Makes a collection have exactly the indexes that it has in its home region.
+    pub async fn adopt_indexes(self, name: &Namespace, specs: Vec<Document>) -> Result<()> {
+        let target = self.existing(name).await?;
+        let have = self.all_indexes(name).await?.unwrap_or_default();
+        let others = have.iter().filter(|it| !specs.contains(&it.spec));
+        let others = Vec::from_iter(others.map(|it| name_of(it).to_owned()));
+        if !others.is_empty() {
+            self.command_all(&target, IndexCommand::Drop(others)).await?;
+        }
+        for spec in specs {
+            if !have.iter().any(|it| it.is_ready && it.spec == spec) {
+                self.command_all(&target, IndexCommand::Create(vec![spec])).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a replicated collection does not allow this region to change its indexes, or to
+    /// have the `new` ones.
+    fn check_region(self, target: &Target, new: &[Index]) -> Result<()> {
+        let (catalog, name) = (self.router.catalog.borrow(), &target.collection.namespace);
+        let stream = catalog.topic_by_id(target.topic_id).and_then(|it| catalog.stream_of(it));
+        let message = match stream {
+            Some(it) if it.mode == Mode::Active && new.iter().any(Index::refuses_duplicates) => {
+                format!("{name} cannot have a unique index: every region writes to it")
+            }
+            Some(it) if catalog.regions().me() != Some(it.home) => {
+                let home = catalog.regions().map.name_of(it.home);
+                format!("the indexes of {name} are changed in its home region, {home}")
+            }
+            _ => return Ok(()),
+        };
+        Err(DocumentError::failed(Code::ILLEGAL_OPERATION, message))
+    }
+
+    /// Gives `to` the indexes of the collection `from`, if that exists.
+    pub(crate) async fn copy_indexes(self, from: &Namespace, to: &Target) -> Result<()> {
+        let indexes = self.all_indexes(from).await?.unwrap_or_default();
+        let specs: Vec<_> =
+            indexes.into_iter().filter(|it| it.is_ready).map(|it| it.spec).collect();
+        for spec in &specs {
+            check_shard_key(&to.collection, &Index::parse(spec, None)?)?;
+        }
+        if !specs.is_empty() {
+            self.command_all(to, IndexCommand::Create(specs)).await?;
+        }
+        Ok(())
+    }
+
+    async fn existing(self, namespace: &Namespace) -> Result<Target> {
+        match self.metadata().resolve(namespace).await? {
+            Some(target) if target.is_view() => Err(DocumentError::of_view(namespace)),
+            found => found.ok_or_else(|| DocumentError::not_found(namespace)),
+        }
+    }
+
+    /// Executes a command at all shards, and returns the indexes of the first.
+    async fn command_all(self, target: &Target, command: IndexCommand) -> Result<Vec<IndexStatus>> {
+        let others = self.command_shards(target.shards().skip(1), command.clone()).await;
+        others.map_err(|error| error.or_applied(true))?;
+        self.command_first(target, command).await.map_err(|error| error.or_applied(true))
+    }
+
+    async fn command_first(
+        self,
+        target: &Target,
+        command: IndexCommand,
+    ) -> Result<Vec<IndexStatus>> {
+        let lists = self.command_shards([target.first_shard()], command).await?;
+        lists.and_then(|mut lists| lists.pop()).ok_or_else(DocumentError::collection_gone)
+    }
+
+    pub(super) async fn command_shards(
+        self,
+        shards: impl IntoIterator<Item = Address>,
+        command: IndexCommand,
+    ) -> Result<Option<Vec<Vec<IndexStatus>>>> {
+        let lists = self.shards().at_shards(shards, &command).await?;
+        Ok(lists.map(|all| all.into_iter().map(|list| list.indexes).collect()))
+    }
+}
+
+fn name_of(index: &IndexStatus) -> &str {
+    index.spec.get("name").and_then(|name| name.as_str()).unwrap_or_default()
+}
+
+/// Whether a creation failed because another index has the name or the key.
+fn is_conflict(error: &Error) -> bool {
+    [Code::INDEX_OPTIONS_CONFLICT, Code::INDEX_KEY_SPECS_CONFLICT].contains(&error.code)
+}
+
+/// Joins the lists of two shards. An index is ready only if it is so in both.
+fn add_up(mut sum: Vec<IndexStatus>, more: Vec<IndexStatus>) -> Vec<IndexStatus> {
+    for index in &mut sum {
+        index.is_ready &= more.iter().any(|part| part.is_ready && name_of(part) == name_of(index));
+    }
+    for part in more {
+        if let Some(index) = sum.iter_mut().find(|index| name_of(index) == name_of(&part)) {
+            index.bytes += part.bytes;
+            index.accesses += part.accesses;
+            index.since_ms = index.since_ms.min(part.since_ms);
+        } else {
+            sum.push(IndexStatus { is_ready: false, ..part });
+        }
+    }
+    sum
+}
+
+/// Fails for a unique index whose equal keys could be in different shards.
+pub(crate) fn check_shard_key(collection: &Collection, index: &Index) -> Result<()> {
+    let Some(shard_key) = shard_key_of(collection) else { return Ok(()) };
+    let mut fields = index.pattern().iter().map(|(path, _)| path);
+    let leads = shard_key.iter().all(|(path, _)| fields.next() == Some(path));
+    if index.refuses_duplicates() && !(leads && index.option("collation").is_none()) {
+        let message = format!(
+            "a unique index of a sharded collection must begin with the fields of the shard key \
+             {shard_key}, and have no collation"
+        );
+        return Err(DocumentError::failed(Code::CANNOT_CREATE_INDEX, message));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use millpond_bson::doc;
+
+    #[test]
+    fn index_that_a_shard_lacks_is_listed_as_not_ready() {
+        let ready = |name: &str| IndexStatus {
+            spec: doc! {"name": name},
+            is_ready: true,
+            ..IndexStatus::default()
+        };
+        let all = add_up(vec![ready("a"), ready("b")], vec![ready("b"), ready("c")]);
+        let listed = Vec::from_iter(all.iter().map(|index| (name_of(index), index.is_ready)));
+        assert_eq!(listed, [("a", false), ("b", true), ("c", false)]);
+    }
+}

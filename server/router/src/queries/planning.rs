@@ -1,0 +1,112 @@
+//! Decides where a query reads, and asks those shards how to read it if an index may serve it.
+
+use super::{
+    Queries,
+    query::{Query, needs_plan},
+};
+use crate::{
+    address::{Address, Routed},
+    collection::shard_key_of,
+    cursors::{Input, Position},
+    error::Result,
+    parser::ReadOptions,
+    target::Target,
+};
+use millpond_bson::{Str, key::Direction};
+use millpond_query::{
+    Context, Sort,
+    pipeline::{Layout, LogicalPlan, ScanOrder},
+    plan::Hint,
+};
+use millpond_shard::{Order, PlanRequest, key::ShardKey};
+
+impl Queries<'_> {
+    /// Returns a query that reads the input of `plan`, and has no stages yet.
+    pub(super) async fn scan_for(
+        self,
+        plan: &mut LogicalPlan,
+        context: &Context,
+        namespace: String,
+        target: Option<Target>,
+        options: &ReadOptions,
+    ) -> Result<(Query, Layout)> {
+        // A list may take the place of a missing collection.
+        let Some(target) = target else {
+            return Ok((self.scan(namespace, None, Vec::new(), None, options), Layout::UNSTORED));
+        };
+        let request =
+            needs_plan(plan, context, options).then(|| plan_request(plan, context, options));
+        let by_id = plan.scan().id_direction(context).filter(|_| request.is_none());
+        let shards = target.is_sharded().then(|| shards_for(&target, plan, context)).transpose()?;
+        let mut query = self.scan(namespace, Some(target), plan.take_id_ranges(), by_id, options);
+        let natural = query.cursor.position().map_or(Direction::Ascending, Position::direction);
+        match (shards.as_deref(), &mut query.cursor.input) {
+            (Some(several @ [_, _, ..]), _) => {
+                Box::pin(self.spread(&mut query, several.to_vec(), request)).await?
+            }
+            (only, input) => {
+                if let (Some([only]), Input::Shard(position)) = (only, input) {
+                    position.address = *only;
+                }
+                if let Some(request) = request {
+                    Box::pin(self.follow_plan(&mut query, request)).await?;
+                }
+            }
+        }
+        let order = match by_id {
+            Some(direction) => ScanOrder::Id(direction),
+            None if query.plan.sorted_by_scan && plan.scan().sort.is_some() => ScanOrder::Sorted,
+            None => ScanOrder::Natural(natural),
+        };
+        let shards = query.cursor.positions().count();
+        let repeats = query.cursor.positions().any(Position::repeats);
+        Ok((query, Layout { shards, order, repeats }))
+    }
+
+    /// Makes a query of one shard that has not started follow the shard's plan.
+    async fn follow_plan(self, query: &mut Query, request: Box<PlanRequest>) -> Result<()> {
+        let Input::Shard(position) = &mut query.cursor.input else { return Ok(()) };
+        let needs_index = request.vector_search.is_some()
+            || matches!(request.hints.hint, Some(Hint::Name(_) | Hint::Pattern(_)));
+        let planned = match self.shards().at_range(position.address, &*request).await? {
+            Routed::Reply(planned) => planned,
+            // The first page looks the collection up again, and reads it without an index.
+            Routed::Gone => return Ok(()),
+            Routed::Split(parts) => return self.spread(query, parts, Some(request)).await,
+        };
+        (query.plan.sorted_by_scan, query.plan.plans) = (planned.access.is_sorted, planned.plans);
+        if needs_index {
+            // Otherwise a capped collection would be read whole, in the order of insertion.
+            position.set_order(Order::Keys);
+        }
+        position.follow(planned.access, planned.time);
+        Ok(())
+    }
+}
+
+fn plan_request(plan: &LogicalPlan, context: &Context, options: &ReadOptions) -> Box<PlanRequest> {
+    let scan = plan.scan();
+    let as_text =
+        |names: &[Str]| names.iter().map(|name| Some(name.as_str()?.to_owned())).collect();
+    Box::new(PlanRequest {
+        vector_search: plan.vector_search().map(|search| search.spec().clone()),
+        filter: scan.filter.clone(),
+        collation: context.collation().cloned(),
+        variables: options.variables.clone(),
+        now_ms: context.now_ms(),
+        sort: scan.sort.as_ref().map(Sort::to_spec).unwrap_or_default(),
+        hints: options.hints.clone(),
+        outputs: scan.fields.names().and_then(as_text),
+        limit: scan.limit,
+        concern: options.concern,
+        explains: options.explains,
+    })
+}
+
+/// Returns the shards that can have input for a plan. There is at least one.
+fn shards_for(target: &Target, plan: &LogicalPlan, context: &Context) -> Result<Vec<Address>> {
+    let Some((pattern, filter)) = shard_key_of(&target.collection).zip(plan.scan_filter()) else {
+        return Ok(target.shards().collect());
+    };
+    Ok(target.shards_for(&ShardKey::parse(&pattern)?, filter, context))
+}
