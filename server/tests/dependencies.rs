@@ -89,7 +89,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
             "millpond-telemetry",
             "millpond-wire",
         ],
-        &[],
+        &["millpond-runtime"],
     ),
     (
         "millpond-node",
