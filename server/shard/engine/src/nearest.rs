@@ -12,7 +12,6 @@ use millpond_query::{
     vector::{Candidates, VectorSearch},
 };
 use millpond_resources::evaluator::Movable;
-use millpond_runtime::Rt;
 use millpond_shard::{CommitTime, PlanRequest, planning::parse_vector_search};
 
 /// The rows of the first page that a scan reads from the store.

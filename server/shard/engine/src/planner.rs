@@ -11,7 +11,6 @@ use millpond_query::{
     plan::{Access, Available, IndexFilter},
 };
 use millpond_resources::evaluator::{Movable, Parsed};
-use millpond_runtime::Rt;
 use millpond_shard::{CommitTime, indexes::Phase, planning::Selection};
 
 /// The keys that each candidate may read in the rounds of a trial.

@@ -2,7 +2,7 @@
 
 use crate::{directory::Directory, execution::Resources, failure, storage::Contents};
 use millpond_resources::MemoryPlan;
-use millpond_runtime::{GroupId, Rt, Runtime, rt::timeout};
+use millpond_runtime::{GroupId, Runtime, rt::timeout};
 use millpond_telemetry::metrics::DocumentSnapshot;
 use std::{rc::Rc, time::Duration};
 
