@@ -67,6 +67,7 @@ pub(crate) struct Address {
 
 /// A request to the leader of a partition.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a call is encoded or executed at once")]
 pub(crate) enum PartitionCall {
     /// Returns a [`Page`].
     Pull(Pull),

@@ -24,7 +24,7 @@ pub struct ReadOptions {
     pub hints: Hints,
     /// The top-level fields that the caller of a find without a projection reads; `None` for all.
     pub outputs: Option<Vec<String>>,
-    /// Whether the query is for [`Parser::explain`].
+    /// Whether the query is for [`crate::Queries::explain`].
     pub explains: bool,
     /// Whether sorts and groups fail instead of using temporary files.
     pub forbids_disk_use: bool,

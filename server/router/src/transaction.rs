@@ -343,6 +343,12 @@ pub struct TransactionTable {
     event_bytes: Arc<AtomicUsize>,
 }
 
+impl Default for TransactionTable {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl TransactionTable {
     /// Creates an empty table.
     pub fn new() -> Self {

@@ -101,7 +101,7 @@ pub struct Write {
     pub retry_id: Option<TransactionId>,
     /// Id of the first statement within the retryable write; the others follow.
     pub first_statement: u32,
-    /// The id of each statement, in increasing order, if other shards have got some in between.
+    /// The id of each statement, in increasing order, for a retryable write on a sharded collection.
     pub statement_ids: Vec<u32>,
     /// The options of the collection, if [`crate::rules::select`] finds any to enforce.
     pub rules: Option<Document>,

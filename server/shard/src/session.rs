@@ -7,8 +7,9 @@
 //!   | session 24 | ff ff ff ff ff ff |           the session's newest committed transaction
 //! ```
 //!
-//! A write of one statement costs one entry, and an `insertMany` one for each batch. A run points
-//! into the log, where a retry finds the `_id` of an upsert and the document of a findAndModify.
+//! A run has consecutive ids. So an `insertMany` costs one entry for each batch, but nearly one for
+//! each document if it is spread over several shards. A run points into the log, where a retry
+//! finds the `_id` of an upsert and the document of a findAndModify.
 
 use crate::{
     codec::{Wire, wire_struct},

@@ -35,7 +35,7 @@ pub enum Stopped {
         /// Node, core and name of every task.
         tasks: Vec<String>,
     },
-    /// The node died under a [`Sim::block_on`].
+    /// The node died under a [`crate::sim::Sim::block_on`].
     #[error(
         "seed {seed}: node {node} went down{}",
         halted.as_ref().map_or(String::new(), |why| format!(": {why}"))

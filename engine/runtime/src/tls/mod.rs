@@ -10,7 +10,6 @@
 //! - [`Tls`]: a node's configuration
 //! - [`name`]: certificate subject names
 //! - [`stream`]: encrypted connections
-//! - [`runtime`]: the runtime wrapper
 
 #![expect(clippy::disallowed_methods, reason = "the files are read by the control thread")]
 

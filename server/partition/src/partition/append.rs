@@ -82,7 +82,7 @@ impl Pending {
 }
 
 impl Partition {
-    /// Appends a [validated](crate::core::validator) batch. Fails without waiting if the log has no
+    /// Appends a validated batch. Fails without waiting if the log has no
     /// capacity.
     pub fn append(
         &self,
