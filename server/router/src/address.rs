@@ -13,13 +13,19 @@ pub(crate) struct Address {
 }
 
 impl Address {
-    pub(crate) fn new(topic_id: u64, ShardRange { number, keys, epoch }: ShardRange) -> Self {
+    pub(crate) fn new(topic_id: u64, range: ShardRange) -> Self {
+        let ShardRange { number, keys, epoch, .. } = range;
         Self { shard: ShardId { topic_id, number }, keys, epoch: Some(epoch) }
     }
 
     /// Whether the shard has these keys according to `map`.
     pub(crate) fn is_current(&self, map: &ShardMap) -> bool {
         self.epoch.is_none_or(|epoch| map.is_current(self.shard.number, epoch))
+    }
+
+    /// Returns the [`ShardRange::origin`] of these keys.
+    pub(crate) fn origin(&self, map: &ShardMap) -> u32 {
+        map.owner_of(self.keys.first).origin
     }
 
     /// Returns the addresses that have these keys now, in order; `None` if one has others too.

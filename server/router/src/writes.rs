@@ -1,12 +1,14 @@
 //! Inserts, updates and deletes.
 //!
 //! - [`mod@write`] sends statements to a shard, and [`distribute`] to several
+//! - [`statement_ids`] numbers them, so that a shard recognises a retry
 //! - [`predecessors`] recognises retries after a drop or a rename
 //! - [`expiry`] deletes expired documents
 
 mod distribute;
 mod expiry;
 mod predecessors;
+mod statement_ids;
 pub(crate) mod write;
 
 use crate::{

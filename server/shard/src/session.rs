@@ -8,8 +8,8 @@
 //! ```
 //!
 //! A run has consecutive ids. So an `insertMany` costs one entry for each batch, but nearly one for
-//! each document if it is spread over several shards. A run points into the log, where a retry
-//! finds the `_id` of an upsert and the document of a findAndModify.
+//! each document if it is ordered and spread over several shards. A run points into the log, where
+//! a retry finds the `_id` of an upsert and the document of a findAndModify.
 
 use crate::{
     codec::{Wire, wire_struct},

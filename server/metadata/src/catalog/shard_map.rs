@@ -27,6 +27,9 @@ pub struct ShardRange {
     pub keys: Keys,
     /// Increases whenever any of these keys get another range.
     pub epoch: u64,
+    /// The number of the shard that had these keys before any split. The ids of retryable
+    /// statements depend on it, so it must not change.
+    pub origin: u32,
 }
 
 /// The ranges of a collection's shards. They are ascending, and cover each key once.
@@ -42,7 +45,7 @@ impl ShardMap {
         let start = |number: u32| (u128::from(number) << 64).div_ceil(shards.into());
         let range = |number| {
             let keys = Keys { first: start(number) as u64, last: (start(number + 1) - 1) as u64 };
-            ShardRange { number, keys, epoch: 0 }
+            ShardRange { number, keys, epoch: 0, origin: number }
         };
         Self((0..shards).map(range).collect())
     }
@@ -78,10 +81,11 @@ impl ShardMap {
     #[must_use]
     pub fn split(&self, key: u64, [lower, upper]: [u32; 2]) -> Option<Self> {
         let (index, mut ranges) = (self.index_of(key), self.0.clone());
-        let ShardRange { keys, epoch, .. } = ranges[index];
+        let ShardRange { keys, epoch, origin, .. } = ranges[index];
         let last = key.checked_sub(1).filter(|last| *last >= keys.first)?;
         let parts = [(lower, Keys { last, ..keys }), (upper, Keys { first: key, ..keys })];
-        let parts = parts.map(|(number, keys)| ShardRange { number, keys, epoch: epoch + 1 });
+        let parts =
+            parts.map(|(number, keys)| ShardRange { number, keys, epoch: epoch + 1, origin });
         ranges.splice(index..=index, parts);
         Some(Self(ranges))
     }

@@ -4,10 +4,9 @@
 //! shards at once, an ordered one ends where the shard changes. A statement that concerns several
 //! shards is a round of its own.
 //!
-//! Each statement has the id of its position in the write. So it has the same id in all attempts,
-//! also after a split, and at each shard the ids increase in the order of execution.
+//! A statement has the same id in all attempts, also after a split: see [`StatementIds`].
 
-use super::Writes;
+use super::{Writes, statement_ids::StatementIds};
 use crate::{
     address::{Address, Routed},
     concurrent::try_join_all,
@@ -16,6 +15,7 @@ use crate::{
     target::Target,
 };
 use millpond_bson::{Document, DocumentBuilder, ObjectId};
+use millpond_metadata::catalog::ShardMap;
 use millpond_query::{Code, Context, Error as QueryError};
 use millpond_runtime::Rt;
 use millpond_shard::{
@@ -31,6 +31,19 @@ enum Route {
     Each(Vec<Address>, Modify),
     /// One of the shards changes one match.
     Best(Vec<Address>, Modify),
+}
+
+impl Route {
+    /// Returns the only shard that the statement would have if none had been split.
+    fn only_origin(&self, map: &ShardMap) -> Option<u32> {
+        match self {
+            Self::One(to, _) => Some(to.origin(map)),
+            Self::Each(shards, _) | Self::Best(shards, _) => {
+                let first = shards.first()?.origin(map);
+                shards.iter().all(|to| to.origin(map) == first).then_some(first)
+            }
+        }
+    }
 }
 
 impl Writes<'_> {
@@ -59,6 +72,7 @@ impl Writes<'_> {
             write,
             template: Write { statements: Vec::new(), ..write.clone() },
             context,
+            ids: StatementIds::new(write),
             round: BTreeMap::new(),
             outcomes: vec![None; write.statements.len()],
             has_failed: false,
@@ -110,6 +124,7 @@ struct Rounds<'a> {
     /// The write without its statements.
     template: Write,
     context: Context,
+    ids: StatementIds<'a>,
     /// The next round, by the numbers of the shards.
     round: BTreeMap<u32, Part>,
     /// The result of each statement that was executed.
@@ -148,6 +163,8 @@ impl Rounds<'_> {
             }
             self.docs.router.rt.yield_if_needed().await;
             let route = self.route(position, statement).await;
+            let map = self.target.collection.shard_map();
+            self.ids.assign(position, route.as_ref().ok().and_then(|it| it.only_origin(map)));
             let joins = matches!(&route, Ok(Route::One(to, _))
                 if !self.write.ordered || self.round.contains_key(&to.shard.number));
             if !joins {
@@ -170,7 +187,7 @@ impl Rounds<'_> {
                 Ok(Route::Best(shards, modify)) => {
                     self.change_best(&shards, position, modify).await?
                 }
-                // A retry might not fail, and would then be divided in another way.
+                // A retry might not fail, and would then give the later statements other ids.
                 Err(error) if error.code == Code::INTERNAL_ERROR => return Err(error.into()),
                 Err(error) => Outcome { error: Some(error.into()), ..Outcome::default() },
             };
@@ -235,9 +252,11 @@ impl Rounds<'_> {
 
     /// Returns the request for some statements of the write.
     fn request(&self, positions: &[usize], statements: Vec<Statement>) -> Write {
-        let ids =
-            self.write.retry_id.iter().flat_map(|_| positions).map(|at| self.write.id_at(*at));
-        Write { statements, statement_ids: ids.collect(), ..self.template.clone() }
+        let ids = self.ids.of(positions);
+        let first_statement = ids.first().copied().unwrap_or_default();
+        let has_gaps = !ids.is_sorted_by(|id, next| id.saturating_add(1) == *next);
+        let statement_ids = if has_gaps { ids } else { Vec::new() };
+        Write { statements, first_statement, statement_ids, ..self.template.clone() }
     }
 
     /// Sends the requests of a round concurrently.

@@ -8,7 +8,8 @@ use millpond_bson::{
     key::{self, Direction},
 };
 use millpond_metadata::catalog::{
-    Catalog, Collection, CollectionChange, Keys, Namespace, Partition, ShardMap, Sharding,
+    Catalog, Collection, CollectionChange, Keys, Namespace, Partition, ShardMap, ShardRange,
+    Sharding,
 };
 use millpond_query::{
     Context, Effort, KeyRange,
@@ -118,6 +119,21 @@ impl Fake {
             }
         }
         all.into_values().collect()
+    }
+
+    /// Returns the ids of the statements that each of `count` initial shards, or a part of it, has
+    /// executed.
+    pub(crate) fn statement_ids(&self, count: u32) -> Vec<BTreeSet<u32>> {
+        let (map, shards) = (self.map.borrow(), self.shards.borrow());
+        let of_parts = |initial: &ShardRange| {
+            let parts = map.owners_of(initial.keys).iter();
+            parts.flat_map(|it| &shards[it.number as usize].executed).copied().collect()
+        };
+        ShardMap::even(count).ranges().iter().map(of_parts).collect()
+    }
+
+    pub(crate) fn owner_of(&self, document: &Document) -> u32 {
+        self.map.borrow().owner_of(hash_of(document)).number
     }
 
     pub(crate) fn requests(&self) -> usize {

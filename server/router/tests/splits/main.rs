@@ -10,7 +10,7 @@ use millpond_query::Code;
 use millpond_router::{Caller, CursorOptions, DocumentError, Documents, ReadOptions, Result};
 use millpond_runtime::sim::Sim;
 use millpond_shard::{Action, Modify, Outcome, ReadConcern, Statement, Write};
-use std::{fmt::Debug, rc::Rc};
+use std::{collections::BTreeSet, fmt::Debug, rc::Rc};
 
 const COUNT: i32 = 60;
 
@@ -146,6 +146,43 @@ fn retried_write_executes_each_statement_once() {
         assert_eq!(first, Ok(vec![Outcome { count: 1, ..Outcome::default() }; 24]));
         assert_eq!(second, first);
         assert_eq!((stored.len(), incremented(&stored)), (72, vec![1; 12]));
+    }
+}
+
+/// Runs an unordered, retryable write on three shards.
+fn run_unordered(statements: Vec<Statement>, faults: Vec<(usize, Fault)>) -> Rc<Fake> {
+    let retry_id = caller().transaction_id(1);
+    let all = Write { statements, ordered: false, retry_id, ..Write::default() };
+    let (result, _, fake) = run(3, faults, async move |documents| write(documents, all).await);
+    result.expect("the write succeeds");
+    fake
+}
+
+/// Stores of earlier releases have these ids, and a shard needs a row for each gap between them.
+#[test]
+fn statements_of_a_round_have_consecutive_ids_at_each_shard() {
+    let rounds = [100..130, 130..160];
+    let [first, second] = rounds.clone().map(|ids| ids.map(order).map(Statement::Insert));
+    let at_all_shards = increment(doc! {"kind": 1});
+    let statements = first.chain([at_all_shards.into()]).chain(second).collect();
+    let fake = run_unordered(statements, Vec::new());
+    for (shard, ids) in (0..).zip(fake.statement_ids(3)) {
+        let is_here = |id: &i32| fake.owner_of(&order(*id)) == shard;
+        let [first, second] = rounds.clone().map(|ids| ids.filter(is_here).count() as u32);
+        assert_eq!(ids, BTreeSet::from_iter((0..first).chain(30..31 + second)));
+    }
+}
+
+#[test]
+fn split_changes_no_statement_id() {
+    // Some of the updates concern one shard, and both of its parts.
+    let both = |id: i32| increment(doc! {"_id": {"$in": [id, id + 1]}});
+    let pair = |id| [Statement::Insert(order(COUNT + id)), both(id).into()];
+    let statements = Vec::from_iter((0..30).flat_map(pair));
+    let unsplit = run_unordered(statements.clone(), Vec::new());
+    for at in 0..unsplit.requests() {
+        let split = run_unordered(statements.clone(), vec![(at, Fault::Split)]);
+        assert_eq!(split.statement_ids(3), unsplit.statement_ids(3), "split at request {at}");
     }
 }
 
