@@ -208,7 +208,8 @@ impl Context {
         self.effort.set(effort);
     }
 
-    pub(crate) fn effort(&self) -> Effort {
+    /// Returns the effort that was set last.
+    pub fn effort(&self) -> Effort {
         self.effort.get()
     }
 

@@ -101,7 +101,7 @@ pub struct Write {
     pub retry_id: Option<TransactionId>,
     /// Id of the first statement within the retryable write; the others follow.
     pub first_statement: u32,
-    /// The id of each statement, in increasing order, for a retryable write on a sharded collection.
+    /// The id of each statement, in increasing order, if a split has left gaps between them.
     pub statement_ids: Vec<u32>,
     /// The options of the collection, if [`crate::rules::select`] finds any to enforce.
     pub rules: Option<Document>,
@@ -267,7 +267,8 @@ pub struct Scan {
     pub resume_after: Option<Bytes>,
     /// The stages whose results take the place of the documents.
     pub stages: Option<ShardStages>,
-    /// The page ends at this many documents; 0 counts as 1.
+    /// The page ends at this many documents; 0 counts as 1. A filter examines only a few times as
+    /// many after its first match.
     pub documents_max: u32,
     /// The page ends with the document that reaches this size.
     pub bytes_max: u32,

@@ -5,6 +5,7 @@ use crate::{
     meta::Change,
     startup::tests::{NODE, core},
 };
+use futures_lite::future::zip;
 use millpond_bson::{Document, doc, key::Direction};
 use millpond_metadata::catalog::{Collection, CollectionChange, Namespace};
 use millpond_query::{Context, Filter, pipeline::ShardStages};
@@ -275,6 +276,49 @@ fn pages_resume_in_both_directions() {
                 next.resume_after = page.resume_after;
             }
             assert_eq!(ids, expected);
+        }
+    });
+}
+
+#[test]
+fn page_reads_little_beyond_its_first_match() {
+    run(&Sim::new(7), async |shard| {
+        shard.write(inserts(0..2000)).await;
+        let page = shard.page(Scan { documents_max: 50, ..scan(doc! { "n": -500 }) }).await;
+        assert_eq!((page.documents.len(), page.examined), (1, 700));
+        assert!(page.resume_after.is_some());
+    });
+}
+
+#[test]
+fn page_returns_the_matches_before_a_document_that_fails_the_filter() {
+    run(&Sim::new(7), async |shard| {
+        shard.write(inserts(-2..2)).await;
+        let first = scan(doc! { "$expr": { "$divide": [1, "$n"] } });
+        let Scanned { documents, resume_after, examined, .. } = shard.page(first.clone()).await;
+        assert_eq!((documents.len(), examined), (2, 2));
+        let next = Operation::Scan(Scan { resume_after, ..first });
+        assert_eq!(shard.failure_code(next).await, 2);
+    });
+}
+
+#[test]
+fn page_of_a_slow_filter_ends_early() {
+    run(&Sim::new(7), async |shard| {
+        shard.write(inserts(1..4)).await;
+        let range = doc! { "$range": [0, { "$add": [200_000, "$n"] }] };
+        let zero = doc! { "input": range, "initialValue": 0, "in": { "$abs": "$$value" } };
+        let filter = doc! { "$match": { "$expr": { "$reduce": zero } } };
+        for stages in [vec![filter.clone()], vec![filter, doc! { "$count": "n" }]] {
+            let stages = Some(ShardStages { stages, ..ShardStages::default() });
+            // The first evaluation takes a second, because it waits for the pool.
+            let turn = shard.core.shared.evaluation_turn.lock().await;
+            let release = async {
+                shard.sleep(1).await;
+                drop(turn);
+            };
+            let (page, ()) = zip(shard.page(Scan { stages, ..scan(doc! {}) }), release).await;
+            assert_eq!((page.examined, page.resume_after.is_some()), (1, true));
         }
     });
 }

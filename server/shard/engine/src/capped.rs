@@ -4,7 +4,11 @@
 //! it, so it survives log compaction. A tree of the store maps positions to keys. After a replay of
 //! a compacted log, that tree may have rows of deleted documents: readers compare the positions.
 
-use crate::{execution::Execution, failure::Result};
+use crate::{
+    execution::Execution,
+    failure::Result,
+    page_filter::{PageFilter, Verdict},
+};
 use bytes::Bytes;
 use millpond_bson::{doc, key::Direction};
 use millpond_query::{Code, Error, pipeline::ShardPipeline};
@@ -26,7 +30,7 @@ const EVICTED_MAX: usize = 64;
 pub(crate) async fn scan(
     shard: &Execution<'_>,
     scan: &Scan,
-    mut stages: Option<&mut Movable<ShardPipeline>>,
+    stages: Option<&mut Movable<ShardPipeline>>,
     time: CommitTime,
 ) -> Result<Scanned> {
     let (storage, at) = (shard.replica.storage(), Time(time.0));
@@ -51,8 +55,9 @@ pub(crate) async fn scan(
     }
     let (mut page, mut bytes) = (Scanned { time, ..Scanned::default() }, 0);
     let (mut last, mut has_more) = (scan.resume_after.clone(), found.resume.is_some());
+    let mut filter = PageFilter::new(shard, stages, scan.documents_max);
     for row in found.rows {
-        if bytes >= (scan.bytes_max as usize).clamp(1, PAGE_BYTES_MAX) {
+        if filter.ends_page() || bytes >= (scan.bytes_max as usize).clamp(1, PAGE_BYTES_MAX) {
             has_more = true;
             break;
         }
@@ -60,9 +65,16 @@ pub(crate) async fn scan(
         let entry = storage.get(&row.value, at).await?;
         if let Some(entry) = entry.filter(|entry| is_at(entry.position, &row.key)) {
             let (document, _memory) = shard.examine(&entry).await?;
-            if shard.accepts(stages.as_deref_mut(), &document).await? {
-                let is_inline = entry.document.is_some();
-                page.documents.push(if is_inline { shard.copy(&document) } else { document });
+            match filter.apply(shard, &document).await? {
+                Verdict::Match if entry.document.is_some() => {
+                    page.documents.push(shard.copy(&document));
+                }
+                Verdict::Match => page.documents.push(document),
+                Verdict::Mismatch => {}
+                Verdict::Postponed => {
+                    has_more = true;
+                    break;
+                }
             }
             bytes += entry.bytes;
         }

@@ -12,10 +12,10 @@ use crate::{
 };
 use millpond_bson::{Document, ObjectId};
 use millpond_partition::{NodeError, Partition};
-use millpond_query::{Context, index::IndexId, pipeline::ShardPipeline};
+use millpond_query::{Context, index::IndexId};
 use millpond_resources::{
     MemoryPermit, MemoryPlan, Pool,
-    evaluator::{Evaluator, LARGE_STATEMENT_BYTES, Movable},
+    evaluator::{Evaluator, LARGE_STATEMENT_BYTES},
 };
 use millpond_runtime::{GroupId, Offset, Rt, Runtime};
 use millpond_shard::{
@@ -364,16 +364,6 @@ impl<'a> Execution<'a> {
             None => Some(self.resources.loads.take(entry.bytes).await),
         };
         Ok((self.load(entry).await?, memory))
-    }
-
-    /// Returns whether a document passes the filter of a scan's stages, if it has any.
-    pub(crate) async fn accepts(
-        &self,
-        stages: Option<&mut Movable<ShardPipeline>>,
-        document: &Document,
-    ) -> Result<bool> {
-        let Some(stages) = stages else { return Ok(true) };
-        Ok(self.evaluator.apply(stages, document, ShardPipeline::accepts).await?)
     }
 
     /// Copies a document out of its page of the store.

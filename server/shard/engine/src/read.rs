@@ -10,6 +10,7 @@ use crate::{
     failure::{Result, of_partition},
     isolation::{self, Scope},
     nearest,
+    page_filter::{PageFilter, Verdict},
     planner::{Choice, Planner},
     reader::Reader,
 };
@@ -56,7 +57,7 @@ pub(crate) async fn plan(shard: &Execution<'_>, request: PlanRequest) -> Result<
 pub(crate) async fn scan(
     shard: &Execution<'_>,
     mut scan: Scan,
-    mut stages: Option<&mut Movable<ShardPipeline>>,
+    stages: Option<&mut Movable<ShardPipeline>>,
 ) -> Result<Scanned> {
     let scope = (scan.index.is_none() && scan.order == Order::Keys).then_some(&scan.ranges[..]);
     let (time, storage) = (read_time(shard, scan.concern, scope).await?, shard.replica.storage());
@@ -74,20 +75,26 @@ pub(crate) async fn scan(
     let leg = Leg { index: scan.index, ranges: scan.ranges };
     let mut reader = Reader::open(shard, leg, scan.direction, time, documents_max + 1).await?;
     let (mut page, mut bytes, mut examined_bytes) = (Scanned { time, ..Scanned::default() }, 0, 0);
-    let skips_rows =
-        stages.as_ref().is_some_and(|it| it.has_filter()) || !reader.returns_whole_pages();
+    let mut filter = PageFilter::new(shard, stages, scan.documents_max);
+    let skips_rows = !filter.is_empty() || !reader.returns_whole_pages();
+    let mut previous_key = Bytes::new();
     while let Some(mut found) = reader.next().await? {
-        page.keys += u64::from(scan.index.is_some());
-        let entry = match scan.is_covered.then(|| found.copy()).flatten() {
+        let copy = scan.is_covered.then(|| found.copy()).flatten();
+        let is_fetched = copy.is_none();
+        let entry = match copy {
             Some(copy) => copy,
-            None => {
-                page.examined += 1;
-                reader.fetch(&mut found).await?
-            }
+            None => reader.fetch(&mut found).await?,
         };
         let (document, _memory) = shard.examine(&entry).await?;
+        let verdict = filter.apply(shard, &document).await?;
+        if verdict == Verdict::Postponed {
+            page.resume_after = Some(Bytes::copy_from_slice(&previous_key));
+            break;
+        }
+        page.keys += u64::from(scan.index.is_some());
+        page.examined += u64::from(is_fetched);
         examined_bytes += entry.bytes;
-        if shard.accepts(stages.as_deref_mut(), &document).await? {
+        if verdict == Verdict::Match {
             bytes += entry.bytes;
             // Rare matches would each keep a page of the store in memory. The first may, which
             // saves a point read the copy.
@@ -96,12 +103,14 @@ pub(crate) async fn scan(
         }
         let is_full = page.documents.len() >= documents_max || bytes >= bytes_max;
         if is_full
+            || filter.ends_page()
             || page.examined.max(page.keys) >= EXAMINED_MAX
             || examined_bytes >= EXAMINED_BYTES_MAX
         {
             page.resume_after = (!reader.is_finished()).then(|| Bytes::copy_from_slice(&found.key));
             break;
         }
+        previous_key = found.key;
     }
     page.resume_after = page.resume_after.or(reader.stopped_at);
     Ok(page)

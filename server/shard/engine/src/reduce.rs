@@ -4,7 +4,7 @@
 //! takes the matches, and copies what it keeps. Its page ends when it holds the size limit, so that
 //! may cover many pages of a plain scan.
 
-use crate::{execution::Execution, failure::Result, read};
+use crate::{execution::Execution, failure::Result, page_filter::PAGE_NS, read};
 use millpond_bson::Document;
 use millpond_query::{
     Code, Error,
@@ -59,6 +59,7 @@ async fn reduce(
         Results { documents: Vec::new(), bytes: 0, charge: shard.host.query_memory() };
     let (mut page, held_max) = (Scanned::default(), scan.bytes_max.min(1 << 20) as usize);
     (scan.documents_max, scan.bytes_max) = (1024, scan.bytes_max.min(INPUT_BYTES_MAX));
+    let deadline = shard.rt().mono() + PAGE_NS;
     for _ in 0..INPUTS_MAX {
         let mut input = read::scan(shard, scan.clone(), Some(stages)).await?;
         input.documents.drain(..).for_each(|document| stages.rest().push(document));
@@ -68,6 +69,7 @@ async fn reduce(
         if page.resume_after.is_none()
             || examined.max(keys) >= EXAMINED_MAX
             || stages.rest().stage_bytes() + results.bytes >= held_max
+            || shard.rt().mono() >= deadline
         {
             break;
         }

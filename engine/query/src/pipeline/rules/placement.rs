@@ -106,7 +106,7 @@ pub(super) fn filter_at_shard(
     let drops_little = filter.is_empty()
         || plan.scan.ids == IdSelection::One
         || layout.shards == 1 && context.collation().is_none() && is_only_id_ranges(filter);
-    // A shard reads ahead, and would fail on documents that the query never needs.
+    // A merge reads ahead at each shard, and would fail on documents that the query never needs.
     if drops_little || !can_send(sent) || filter.may_fail() {
         return Ok(false);
     }
