@@ -7,7 +7,7 @@ use crate::{
     target::Target,
 };
 use millpond_bson::{Document, Timestamp};
-use millpond_query::{Code, Collator, Context, bind_variables, plan::Hints};
+use millpond_query::{Code, Collator, Context, bind_variables, pipeline::Rules, plan::Hints};
 use millpond_runtime::Rt;
 use millpond_shard::ReadConcern;
 
@@ -26,6 +26,8 @@ pub struct ReadOptions {
     pub outputs: Option<Vec<String>>,
     /// Whether the query is for [`crate::Queries::explain`].
     pub explains: bool,
+    /// The rules that may rewrite the query.
+    pub rules: Rules,
     /// Whether sorts and groups fail instead of using temporary files.
     pub forbids_disk_use: bool,
     /// The enclosing pipeline, if this is a subquery.
@@ -55,12 +57,9 @@ impl ReadOptions {
         own.or_else(|| target?.collation())
     }
 
-    /// Whether there is nothing to parse or to plan.
+    /// Whether the client has given no option that must be parsed or planned.
     pub(crate) fn is_plain(&self) -> bool {
-        self.collation.is_none()
-            && self.variables.is_none()
-            && self.hints == Hints::default()
-            && !self.explains
+        self.collation.is_none() && self.variables.is_none() && self.hints == Hints::default()
     }
 }
 

@@ -36,8 +36,22 @@ pub(super) async fn describe(
     consumer: Consumer,
     execute: bool,
 ) -> Result {
-    let (namespace, began) = (query.namespace().to_owned(), call.rt().mono());
-    let explained = call.documents().queries().explain(query, execute).await?;
+    let namespace = query.namespace().to_owned();
+    let explaining = call.documents().queries().explain(query, execute);
+    describe_with(call, request, &namespace, explaining, consumer, execute).await
+}
+
+/// Like [`describe`], with the plan and the counts that `explaining` returns.
+pub(super) async fn describe_with(
+    call: &Call<'_>,
+    request: &Request,
+    namespace: &str,
+    explaining: impl Future<Output = Result<Explained>>,
+    consumer: Consumer,
+    execute: bool,
+) -> Result {
+    let began = call.rt().mono();
+    let explained = explaining.await?;
     let elapsed_ms = (call.rt().mono() - began) / 1_000_000;
     let (find, command, rest) = match consumer {
         Consumer::Find(find, command) => (find, command, Vec::new()),
@@ -117,6 +131,9 @@ fn split(stages: &Array) -> (Find, Vec<Document>) {
 
 /// Puts the stages of a command around the stage that reads.
 fn wrap(read: Document, find: &Find, command: &str, explained: &Explained) -> Document {
+    if explained.access == Access::Totals {
+        return doc! {"stage": "RECORD_STORE_FAST_COUNT"};
+    }
     let is_covered = read.get("stage").and_then(ValueRef::as_str) == Some("IXSCAN");
     let projection = if is_covered { "PROJECTION_COVERED" } else { "PROJECTION_DEFAULT" };
     let is_sorting = !find.sort.is_empty() && !explained.sorted_by_scan;
@@ -141,7 +158,7 @@ fn statistics(plan: &Document, explained: &Explained, elapsed_ms: u64) -> Docume
     let mut stages = DocumentBuilder::new();
     stages.append_all(plan).append("nReturned", returned);
     match plan.get("stage").and_then(ValueRef::as_str) {
-        Some("COUNT") => stages.append("nCounted", returned),
+        Some("COUNT" | "RECORD_STORE_FAST_COUNT") => stages.append("nCounted", returned),
         Some("UPDATE") => stages.append("nMatched", returned),
         Some("DELETE") => stages.append("nWouldDelete", returned),
         _ => &mut stages,

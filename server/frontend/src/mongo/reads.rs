@@ -14,13 +14,16 @@ use millpond_metadata::{
 use millpond_mongo::{
     command::{
         cursor,
-        explain::{self, Explain, Subject},
+        explain::{self, Explain, Purpose, Subject},
         read::{self, Aggregate, Find, Options},
     },
     ensure, reply,
 };
-use millpond_query::{Code, pipeline::Source};
-use millpond_router::{Caller, DocumentError, Query, ReadOptions, options_of};
+use millpond_query::{
+    Code,
+    pipeline::{Rules, Source},
+};
+use millpond_router::{Caller, DocumentError, Explained, Query, ReadOptions, options_of};
 use millpond_runtime::Rt;
 use millpond_shard::ReadConcern;
 
@@ -189,18 +192,50 @@ async fn authorize_output(
 
 pub(super) async fn explain(call: &Call<'_>) -> Result {
     let Explain { command, subject, execute } = call.parse(explain::explain).await?;
-    let (consumer, query) = match subject {
+    let (find, purpose) = match subject {
         Subject::Aggregate(aggregate) => {
-            (Consumer::Pipeline(aggregate.stages.clone()), plan_aggregate(call, aggregate).await?)
+            let consumer = Consumer::Pipeline(aggregate.stages.clone());
+            let query = plan_aggregate(call, aggregate).await?;
+            return super::explain::describe(call, &command, query, consumer, execute).await;
         }
-        Subject::Find(find) => {
-            let namespace = Namespace::new(call.common.database, command.collection()?)?;
-            call.authorize(&[Read], &namespace)?;
-            let consumer = Consumer::Find(find.query.clone(), command.name().to_owned());
-            (consumer, plan_find(call, &namespace, find).await?)
+        Subject::Find(find, purpose) => (find, purpose),
+    };
+    let namespace = Namespace::new(call.common.database, command.collection()?)?;
+    call.authorize(&[Read], &namespace)?;
+    let consumer = Consumer::Find(find.query.clone(), command.name().to_owned());
+    let explaining = Box::pin(explain_selection(call, &namespace, find, purpose, execute));
+    let name = namespace.as_str();
+    super::explain::describe_with(call, &command, name, explaining, consumer, execute).await
+}
+
+/// Plans a read as its command does and, with `execute`, runs it.
+async fn explain_selection(
+    call: &Call<'_>,
+    namespace: &Namespace,
+    find: Find,
+    purpose: Purpose,
+    execute: bool,
+) -> Result<Explained> {
+    let queries = call.documents().queries();
+    let query = match &purpose {
+        Purpose::Return => plan_find(call, namespace, find).await?,
+        Purpose::Count => {
+            let options = read_options(call, find.options);
+            return queries.explain_count(namespace, &find.query, &options, execute).await;
+        }
+        Purpose::Distinct(key) => {
+            let options = read_options(call, find.options);
+            queries.plan_distinct(namespace, key.as_bytes(), &find.query.filter, &options).await?
+        }
+        Purpose::Write => {
+            let options =
+                ReadOptions { rules: Rules::like_write(), ..read_options(call, find.options) };
+            queries.find(namespace, &find.query, &options).await?
         }
     };
-    super::explain::describe(call, &command, query, consumer, execute).await
+    let explained = queries.explain(query, execute).await?;
+    // A write runs wholly at its shards, and not in the stages of the find that stands for it.
+    Ok(Explained { outline: explained.outline.filter(|_| purpose != Purpose::Write), ..explained })
 }
 
 pub(super) async fn get_more(call: &Call<'_>) -> Result {

@@ -26,10 +26,23 @@ pub struct Explain {
 /// The read of an explained command.
 #[derive(Debug)]
 pub enum Subject {
-    /// The documents that a find, a count, a distinct or a write selects.
-    Find(Find),
+    /// The documents that another command selects.
+    Find(Find, Purpose),
     /// An aggregation.
     Aggregate(Aggregate),
+}
+
+/// What a command needs the documents for that it selects.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// It returns them.
+    Return,
+    /// It counts them.
+    Count,
+    /// It collects their values at this path.
+    Distinct(String),
+    /// It updates or deletes them.
+    Write,
 }
 
 /// Parses `explain`.
@@ -42,9 +55,12 @@ pub fn explain(request: &Request) -> Result<Explain> {
     let command = Request::from(command);
     let subject = match command.name() {
         "aggregate" => Subject::Aggregate(read::aggregate(&command)?),
-        "find" => Subject::Find(read::find(&command)?),
-        "count" => Subject::Find(read::count(&command)?),
-        "distinct" => Subject::Find(read::distinct(&command)?.1),
+        "find" => Subject::Find(read::find(&command)?, Purpose::Return),
+        "count" => Subject::Find(read::count(&command)?, Purpose::Count),
+        "distinct" => {
+            let (key, find) = read::distinct(&command)?;
+            Subject::Find(find, Purpose::Distinct(key.to_owned()))
+        }
         "update" => selection(write::update(&command)?)?,
         "delete" => selection(write::delete(&command)?)?,
         "findAndModify" | "findandmodify" => selection(write::find_and_modify(&command)?.0)?,
@@ -73,5 +89,5 @@ fn selection(mut writes: Writes) -> Result<Subject> {
         hints: modify.hint.into(),
         ..Options::default()
     };
-    Ok(Subject::Find(Find { query, options, ..Find::default() }))
+    Ok(Subject::Find(Find { query, options, ..Find::default() }, Purpose::Write))
 }

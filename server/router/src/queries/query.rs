@@ -17,7 +17,7 @@ use millpond_bson::{
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{
     Context, Error, Fields, Filter, KeyRange, Pipeline,
-    pipeline::{Find, IdSelection, Layout, LogicalPlan, Outline, Rules, ScanOrder, Sink, Source},
+    pipeline::{Find, IdSelection, Layout, LogicalPlan, Outline, ScanOrder, Sink, Source},
     plan::{self, Hint},
 };
 use millpond_resources::{Charge, evaluator::LARGE_STATEMENT_BYTES};
@@ -53,6 +53,8 @@ pub enum Access {
     CollectionScan,
     /// Documents that are not stored.
     List,
+    /// No documents, but the number that each shard keeps of them.
+    Totals,
 }
 
 /// The plan of a query and, if it was executed, its counts.
@@ -130,7 +132,7 @@ impl Query {
         spec_bytes: usize,
         options: &ReadOptions,
     ) -> Result<Self> {
-        let mut plan = Rules::ALL.place(plan, layout, &context)?;
+        let mut plan = options.rules.place(plan, layout, &context)?;
         self.outline = options.explains.then(|| Box::new(Outline::of(&plan)));
         match (&mut self.cursor.input, plan.merge.take()) {
             (Input::Shard(position), _) => {
@@ -176,6 +178,7 @@ impl Queries<'_> {
         let is_plain = options.is_plain() && target.as_ref().and_then(Target::collation).is_none();
         let is_sharded = target.as_ref().is_some_and(Target::is_sharded);
         if is_plain
+            && !options.explains
             && !is_sharded
             && let Some(range) = exact_range(find)
         {
@@ -337,10 +340,11 @@ impl Queries<'_> {
         + Send
         + 'static,
     ) -> Result<ParsedQuery> {
+        let rules = options.rules;
         // The rules can be costly, as for a long `$in`, so they move to the pool with the parsing.
         let parse = move |context| {
             let (plan, context) = parse(context)?;
-            Ok((Rules::ALL.optimize(plan, &context)?, context))
+            Ok((rules.optimize(plan, &context)?, context))
         };
         let mut charge = self.charge();
         loop {

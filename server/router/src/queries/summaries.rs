@@ -3,7 +3,7 @@
 use super::{
     Queries,
     batch::{Limits, Progress},
-    query::{Explained, Query},
+    query::{Access, Explained, Query},
 };
 use crate::{cursors::Cursor, error::Result, parser::ReadOptions, reservation::Reservation};
 use millpond_bson::{Array, Document, array};
@@ -26,6 +26,16 @@ pub struct Computed<T> {
     pub permit: Option<MemoryPermit>,
 }
 
+/// How the results of a find are counted.
+enum Counting {
+    /// The totals of the shards have given the number.
+    Totals(Computed<u64>),
+    /// The router counts the results of this query.
+    AtRouter(Query),
+    /// Each shard returns only its number, and this query adds them up.
+    AtShards(Query),
+}
+
 impl Queries<'_> {
     /// Counts the results of a find. Without a filter this reads no documents.
     pub async fn count(
@@ -34,6 +44,41 @@ impl Queries<'_> {
         find: &Find,
         options: &ReadOptions,
     ) -> Result<Computed<u64>> {
+        match self.plan_count(namespace, find, options).await? {
+            Counting::Totals(counted) => Ok(counted),
+            Counting::AtRouter(mut query) => self.drain(&mut query.cursor, async |_| Ok(())).await,
+            Counting::AtShards(mut query) => Box::pin(self.read_sum(&mut query, find)).await,
+        }
+    }
+
+    /// Like [`Self::explain`], for a [count](Self::count).
+    pub async fn explain_count(
+        self,
+        namespace: &Namespace,
+        find: &Find,
+        options: &ReadOptions,
+        execute: bool,
+    ) -> Result<Explained> {
+        Ok(match self.plan_count(namespace, find, options).await? {
+            Counting::Totals(Computed { value, .. }) => {
+                Explained { access: Access::Totals, returned: value, ..Explained::default() }
+            }
+            Counting::AtShards(mut query) if execute => {
+                let returned = self.read_sum(&mut query, find).await?.value;
+                explained(query, Some(returned))
+            }
+            Counting::AtRouter(query) | Counting::AtShards(query) => {
+                self.explain(query, execute).await?
+            }
+        })
+    }
+
+    async fn plan_count(
+        self,
+        namespace: &Namespace,
+        find: &Find,
+        options: &ReadOptions,
+    ) -> Result<Counting> {
         if find.filter.is_empty()
             && options.is_plain()
             && self.snapshot_time(options.concern).is_none()
@@ -43,7 +88,7 @@ impl Queries<'_> {
         {
             let value =
                 totals.documents.saturating_sub(find.skip).min(find.limit.unwrap_or(u64::MAX));
-            return Ok(Computed { value, time, snapshot: None, permit: None });
+            return Ok(Counting::Totals(Computed { value, time, snapshot: None, permit: None }));
         }
         if find.limit.is_none()
             && self
@@ -52,29 +97,38 @@ impl Queries<'_> {
                 .await?
                 .is_some_and(|found| found.shard_count() > 1)
         {
-            return Box::pin(self.count_at_shards(namespace, find, options)).await;
+            let stages = array![{ "$match": &find.filter }, { "$count": "n" }];
+            let query =
+                self.aggregate(namespace.database(), Some(namespace), stages.view(), options);
+            return Box::pin(query).await.map(Counting::AtShards);
         }
         let options = ReadOptions { outputs: Some(Vec::new()), ..options.clone() };
-        let mut query = self.find(namespace, find, &options).await?;
-        self.drain(&mut query.cursor, async |_| Ok(())).await
+        self.find(namespace, find, &options).await.map(Counting::AtRouter)
     }
 
-    /// Counts by an aggregation, for which each shard returns only its number.
-    async fn count_at_shards(
-        self,
-        namespace: &Namespace,
-        find: &Find,
-        options: &ReadOptions,
-    ) -> Result<Computed<u64>> {
-        let stages = array![{ "$match": &find.filter }, { "$count": "n" }];
-        let query = self.aggregate(namespace.database(), Some(namespace), stages.view(), options);
+    /// Runs the query of [`Counting::AtShards`].
+    async fn read_sum(self, query: &mut Query, find: &Find) -> Result<Computed<u64>> {
         let mut count = 0;
         let read = async |result: &Document| {
             count = result.get("n").and_then(|n| n.as_i64()).unwrap_or(0) as u64;
             Ok(())
         };
-        let drained = self.drain(&mut query.await?.cursor, read).await?;
+        let drained = self.drain(&mut query.cursor, read).await?;
         Ok(Computed { value: count.saturating_sub(find.skip), ..drained })
+    }
+
+    /// Plans the query from whose results [`Self::distinct`] collects its values.
+    pub async fn plan_distinct(
+        self,
+        namespace: &Namespace,
+        key: &[u8],
+        filter: &Document,
+        options: &ReadOptions,
+    ) -> Result<Query> {
+        let find = Find { filter: filter.clone(), ..Find::default() };
+        let field = str::from_utf8(key).ok().and_then(|path| path.split('.').next());
+        let outputs = field.map(|field| vec![field.to_owned()]);
+        self.find(namespace, &find, &ReadOptions { outputs, ..options.clone() }).await
     }
 
     /// Returns the different values that the matching documents have at the path `key`, in order.
@@ -91,11 +145,7 @@ impl Queries<'_> {
             .parse(self.metadata().resolve(namespace).await?.as_ref(), options, Ok)
             .await?;
         let (mut values, evaluator) = (Movable::new((values, context)), self.router.evaluator());
-        let find = Find { filter: filter.clone(), ..Find::default() };
-        let field = str::from_utf8(key).ok().and_then(|path| path.split('.').next());
-        let outputs = field.map(|field| vec![field.to_owned()]);
-        let options = ReadOptions { outputs, ..options.clone() };
-        let mut query = self.find(namespace, &find, &options).await?;
+        let mut query = self.plan_distinct(namespace, key, filter, options).await?;
         let add = async |document: &Document| {
             evaluator
                 .apply(&mut values, document, |(all, context), new| all.add(new, context))
@@ -113,14 +163,11 @@ impl Queries<'_> {
 
     /// Returns the plan of a query and, with `execute`, its counts. Writes no output.
     pub async fn explain(self, mut query: Query, execute: bool) -> Result<Explained> {
-        if execute {
-            query.plan.returned = self.drain(&mut query.cursor, async |_| Ok(())).await?.value;
-            let work = query.cursor.work();
-            (query.plan.keys, query.plan.examined) = (work.keys, work.documents);
+        if !execute {
+            return Ok(explained(query, None));
         }
-        let counts = execute.then(|| query.cursor.counts());
-        query.plan.outline = query.outline.map(|outline| outline.to_document(counts.as_ref()));
-        Ok(query.plan)
+        let returned = self.drain(&mut query.cursor, async |_| Ok(())).await?.value;
+        Ok(explained(query, Some(returned)))
     }
 
     /// Runs a query to its end, passes each result to `visit`, and returns their number.
@@ -156,4 +203,14 @@ impl Queries<'_> {
             }
         }
     }
+}
+
+/// Returns the plan of a query, with its counts if it has run and `returned` so many results.
+fn explained(mut query: Query, returned: Option<u64>) -> Explained {
+    let work = query.cursor.work();
+    (query.plan.keys, query.plan.examined) = (work.keys, work.documents);
+    query.plan.returned = returned.unwrap_or(0);
+    let counts = returned.map(|_| query.cursor.counts());
+    query.plan.outline = query.outline.map(|outline| outline.to_document(counts.as_ref()));
+    query.plan
 }

@@ -46,6 +46,23 @@ def check_costs(it):
     assert examined(it, {}, hint="a_1", min={"a": 7}, max={"a": 9}) == (2, 2, 2)
 
 
+def check_explained_commands(it):
+    """`explain` of another command than a find reads what that command reads."""
+
+    def explained(command):
+        reply = db.command("explain", command)
+        stats = reply["executionStats"]
+        stage = reply["queryPlanner"]["winningPlan"]["stage"]
+        return stage, stats["nReturned"], stats["totalKeysExamined"], stats["totalDocsExamined"]
+
+    few = {"a": {"$lt": 5}}
+    assert explained({"count": it.name, "skip": 1}) == ("RECORD_STORE_FAST_COUNT", 99, 0, 0)
+    assert explained({"count": it.name, "query": few}) == ("COUNT", 5, 5, 0)
+    assert explained({"distinct": it.name, "key": "a", "query": few})[1:] == (5, 5, 0)
+    delete = {"q": {"$expr": {"$eq": ["$a", 5]}}, "limit": 0}
+    assert explained({"delete": it.name, "deletes": [delete]}) == ("DELETE", 1, 0, 100)
+
+
 def check_index_filters():
     it, query = db.costs100, {"a": {"$lt": 5}, "b": 3}
     db.command("planCacheSetFilter", it.name, query=query, indexes=["b_1_c_-1"])
@@ -91,6 +108,7 @@ written = db.command("ping")["operationTime"].time
 until(lambda: db.command("ping")["operationTime"].time > written + 2)
 for collection in collections:
     check_costs(collection)
+check_explained_commands(collections[0])
 check_index_filters()
 check_capped()
 check_unique()

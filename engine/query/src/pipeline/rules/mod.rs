@@ -53,8 +53,8 @@ enum Action {
     Placement(fn(&mut PhysicalPlan, Layout, &Context) -> Result<bool>),
 }
 
-/// A selection of the rules.
-#[derive(Clone, Copy, Debug)]
+/// A selection of the rules; by default all.
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Rules {
     /// One bit for each row of [`RULES`].
     disabled: u64,
@@ -63,6 +63,13 @@ pub struct Rules {
 impl Rules {
     /// Every rule.
     pub const ALL: Self = Self { disabled: 0 };
+
+    /// Returns the rules with which a find has the index bounds of a write with the same filter.
+    #[must_use]
+    pub fn like_write() -> Self {
+        let row = RULES.iter().position(|Rule(name, _)| *name == "implied_conditions");
+        Self { disabled: 1 << row.expect("the rule exists") }
+    }
 
     /// Runs the rules that do not depend on the shards. `context` is the one that parsed the plan.
     pub fn optimize(self, plan: LogicalPlan, context: &Context) -> Result<LogicalPlan> {
