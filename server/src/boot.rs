@@ -90,6 +90,7 @@ pub async fn serve(started: &Started) -> Result<(), StartFailed> {
             ports: Arc::clone(&ports.own),
         });
         core.spawn_generation_updates(ports.all, &ports.own);
+        core.spawn_release_updates(ports.all, &ports.own);
         core.shared.unless_stopping(core.watch_for_previous_cluster()).await.transpose()?;
     }
     core.shared.reached(|stage| *stage == Stage::Stopping).await;

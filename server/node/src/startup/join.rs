@@ -13,7 +13,7 @@ use crate::{
 };
 use bytes::BytesMut;
 use millpond_metadata::catalog::{
-    DISK_GENERATION_INTERVAL, DiskGeneration, META_GROUP, Node, NodeState,
+    ClusterVersion, DISK_GENERATION_INTERVAL, DiskGeneration, META_GROUP, Node, NodeState,
 };
 use millpond_partition::failure::not_owner;
 use millpond_runtime::{
@@ -30,6 +30,8 @@ use std::{net::SocketAddr, rc::Rc, time::Duration};
 const JOIN_TIMEOUT: Duration = Duration::from_secs(25);
 /// Delay before retrying after all seed nodes have failed.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Interval between checks that the catalog has this node's release.
+const RELEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum attempts per seed node.
 const ROUNDS: usize = 60;
 /// Time after which startup continues even if the node has not caught up on metadata.
@@ -373,6 +375,28 @@ impl Core {
                         "failed to register the disk generation"
                     );
                 }
+            }
+        });
+    }
+
+    /// Spawns the task that registers this node again while its record lacks its release. Core 0
+    /// only.
+    ///
+    /// A build from before cluster versions omits the release from each record that it writes as
+    /// the leader of the catalog. It can run only in a cluster of the first version.
+    pub fn spawn_release_updates(self: &Rc<Self>, port: u16, ports: &[u16]) {
+        let (core, ports) = (Rc::clone(self), ports.to_vec());
+        self.rt.spawn("register release", SchedulingClass::Background, async move {
+            let is_first_version = || core.catalog.borrow().version() == ClusterVersion::FIRST;
+            while is_first_version() && !core.lifecycle.is_stopping() {
+                let differs = |node: &Node| node.release != core.config.release;
+                let is_due = core.catalog.borrow().node(core.identity.node_id).is_some_and(differs);
+                if is_due
+                    && let Err(failure) = core.send_registration(&core.own_node(port, &ports)).await
+                {
+                    tracing::debug!(failure = failure.message, "failed to register the release");
+                }
+                core.rt.sleep(RELEASE_CHECK_INTERVAL).await;
             }
         });
     }

@@ -55,7 +55,11 @@ pub(crate) fn config() -> NodeConfig {
 
 /// Starts a core without opening its listeners.
 pub(crate) async fn core(rt: Runtime) -> Result<Rc<Core>, StartFailed> {
-    let (config, shared) = (Arc::new(config()), Arc::new(Shared::new()));
+    core_with(rt, config()).await
+}
+
+async fn core_with(rt: Runtime, config: NodeConfig) -> Result<Rc<Core>, StartFailed> {
+    let (config, shared) = (Arc::new(config), Arc::new(Shared::new()));
     let (calls, called) = mailbox(crate::mesh::DEPTH);
     let identity = identity::establish(&rt, &config, 1, &mut None).await?;
     let logs = open_log_dirs(&rt, &config, identity, 1).await?;
@@ -77,6 +81,26 @@ fn node_recovers_identity_and_catalog_after_a_power_cut() {
     sim.crash(NODE);
     sim.restart(NODE);
     assert_eq!(start().expect("it runs").expect("a second start"), before);
+}
+
+#[test]
+fn node_registers_again_if_its_record_has_lost_the_release() {
+    use crate::meta::Change;
+    use millpond_metadata::catalog::{ClusterVersion, Node, Release};
+    let done = Sim::new(1).block_on(NODE, |rt| async move {
+        let release = Release { newest: ClusterVersion::FIRST, ..Release::current() };
+        let config = NodeConfig { release: release.clone(), ..config() };
+        let core = core_with(rt, config).await.expect("the node starts");
+        core.register(7400, &[7401]).await.expect("it registers");
+        core.spawn_release_updates(7400, &[7401]);
+        let record = || core.catalog.borrow().node(NODE.0).expect("it is registered").clone();
+        // The record as a leader of an earlier build writes it.
+        let stripped = Node { release: Release::default(), ..record() };
+        core.change(Change::Node(Some(NODE.0), stripped)).await.expect("it is written");
+        core.rt.sleep(std::time::Duration::from_secs(3)).await;
+        assert_eq!(record().release, release);
+    });
+    done.expect("the test ends");
 }
 
 /// The `Home` of a cluster that never becomes a region.
