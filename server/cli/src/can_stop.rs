@@ -29,15 +29,15 @@ pub(crate) struct CanStop {
         default_value = "0s",
         value_parser = humantime::parse_duration
     )]
-    wait: Duration,
+    pub(crate) wait: Duration,
     /// Ignore partitions with fewer than three replicas, which are unavailable while one is down
     #[arg(long)]
     accept_downtime: bool,
 }
 
 impl CanStop {
-    pub(crate) async fn run(self, remote: &Remote, out: &mut Out) -> Result {
-        let began = Instant::now();
+    /// Runs the check. Its wait counts from `began`.
+    pub(crate) async fn run(self, remote: &Remote, began: Instant, out: &mut Out) -> Result {
         let is_lasting = |it: &Obstacle| it.hindrance() == Hindrance::TooFewReplicas;
         let CanStopReply { obstacles, absences } = loop {
             let mut reply = remote.client.admin().can_stop(self.node).await?;
@@ -59,7 +59,7 @@ impl CanStop {
             out.flush()?;
         }
         let advice = if obstacles.iter().all(is_lasting) {
-            "add replicas (`millpond topic alter --replication 3`), or pass --accept-downtime"
+            "add replicas (`millpond topic alter TOPIC --replication 3`), or pass --accept-downtime"
         } else {
             "wait with --wait; if this lasts, see `millpond cluster health`"
         };

@@ -5,7 +5,7 @@
 //! disk is reported immediately.
 
 use crate::{
-    fail::{Exit, Fail, Result},
+    fail::{Fail, Result},
     global::Global,
     out::Out,
     remote::Remote,
@@ -215,7 +215,7 @@ fn advice(problems: &BTreeSet<Problem>) -> String {
 impl Health {
     pub(crate) async fn run(self, global: &Global, out: &mut Out) -> Result {
         let until = Instant::now() + self.wait;
-        let remote = connect(global, until).await?;
+        let remote = Remote::connect_until(global, until).await?;
         let mut cluster = remote.describe_cluster().await?;
         let mut now = self.problems(&remote, &cluster).await;
         let mut persisted = now.clone();
@@ -279,18 +279,6 @@ fn reported(
         return (now, String::new());
     }
     (persisted, format!(" for {}", humantime::format_duration(wait)))
-}
-
-/// Connects, and waits for a server that is starting.
-async fn connect(global: &Global, until: Instant) -> Result<Remote> {
-    loop {
-        match Remote::connect(global).await {
-            Err(fail) if fail.exit == Exit::Unreachable && Instant::now() < until => {
-                tokio::time::sleep(POLL_INTERVAL).await
-            }
-            connected => return connected,
-        }
-    }
 }
 
 fn has_full_disk(problems: &BTreeSet<Problem>) -> bool {

@@ -73,7 +73,9 @@ pub(crate) struct Decommission {
 
 impl Node {
     pub(crate) async fn run(self, global: &Global, out: &mut Out) -> Result {
-        let remote = Remote::connect(global).await?;
+        let began = Instant::now();
+        let wait = if let Self::CanStop(args) = &self { args.wait } else { Duration::ZERO };
+        let remote = Remote::connect_until(global, began + wait).await?;
         match self {
             Self::Recover => unreachable!("the program runs this command"),
             Self::Drain(args) => {
@@ -83,10 +85,13 @@ impl Node {
                     .await?;
                 out.either(
                     &json!({ "node": args.node, "state": "drained" }),
-                    format!("node {} leads nothing and can be stopped", args.node),
+                    format!(
+                        "node {0} is drained; before you stop it, run `millpond node can-stop {0}`",
+                        args.node
+                    ),
                 )
             }
-            Self::CanStop(args) => args.run(&remote, out).await,
+            Self::CanStop(args) => args.run(&remote, began, out).await,
             Self::Return(args) => {
                 remote.alter_node(args.node, NodeChange::Return).await?;
                 out.either(

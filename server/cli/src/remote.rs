@@ -17,10 +17,17 @@ use millpond_client::{
         TopicInfo, UserInfo,
     },
 };
-use std::{collections::HashMap, io::IsTerminal, path::Path, time::Duration};
+use std::{
+    collections::HashMap,
+    io::IsTerminal,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 /// Timeout for connecting to a server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between attempts to connect to a server that is down.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout of one request, including retries.
 const API_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for fetching a topic's start and end offsets from its leaders.
@@ -144,6 +151,18 @@ fn password_of(user: &str, file: Option<&Path>) -> Result<String> {
 impl Remote {
     pub(crate) async fn connect(global: &Global) -> Result<Self> {
         Self::connect_from(global, "").await
+    }
+
+    /// Connects, and waits for a server that is down or starting.
+    pub(crate) async fn connect_until(global: &Global, until: Instant) -> Result<Self> {
+        loop {
+            match Self::connect(global).await {
+                Err(fail) if fail.exit == Exit::Unreachable && Instant::now() < until => {
+                    tokio::time::sleep(RECONNECT_INTERVAL).await
+                }
+                connected => return connected,
+            }
+        }
     }
 
     /// Connects as a client in `rack`. An empty string means no rack.
@@ -323,7 +342,12 @@ impl Remote {
     }
 
     pub(crate) async fn describe_cluster(&self) -> Result<DescribeClusterReply> {
-        Ok(self.admin.describe_cluster().await?)
+        let mut cluster = self.admin.describe_cluster().await?;
+        // A build from before cluster versions reports none. Its formats are those of version 1.
+        let nodes = cluster.nodes.iter_mut().filter_map(|health| health.node.as_mut());
+        let known = nodes.flat_map(|node| [&mut node.version_min, &mut node.version_max]);
+        known.chain([&mut cluster.version]).for_each(|version| *version = (*version).max(1));
+        Ok(cluster)
     }
 
     pub(crate) async fn alter_node(&self, node: u64, change: NodeChange) -> Result {

@@ -45,6 +45,7 @@ impl Upgrading {
         let script = format!("millpond() {{ '{MILLPOND}' \"$@\"; }}\n{script}");
         let mut shell = isolated("bash", &["-ec", &script]);
         shell.env("MILLPOND_SERVER", self.nodes.bootstrap()).env("ID", (index + 1).to_string());
+        shell.env("SERVERS", self.nodes.bootstrap());
         CommandOutput::of(&mut shell)
     }
 
@@ -61,7 +62,7 @@ impl Upgrading {
     fn restart(&mut self, index: usize, release: &[&str]) {
         let (before, rest) = commands("## Restart the nodes").split_once("systemctl").unwrap();
         assert_eq!(rest.lines().count(), 1, "the restart is the last command");
-        self.shell(before, index).ok();
+        self.shell(&format!("{before}true"), index).ok();
         self.nodes[index].stop();
         self.wait_for_writes();
         let refused = self.shell("millpond node can-stop $ID --json", (index + 1) % 3);
@@ -171,6 +172,22 @@ fn single_node_goes_back_only_until_it_is_finalized() {
     assert!(node.fail_to_start().contains(REFUSAL));
     node.set_args(NEW);
     node.serve();
+}
+
+#[test]
+fn can_stop_waits_for_a_server_that_is_down() {
+    let mut node = Node::start();
+    let address = node.address();
+    node.stop();
+    let check = |wait| {
+        run(&["node", "can-stop", "1", "--accept-downtime", "--wait", wait, "--server", &address])
+    };
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| check("1m"));
+        assert_eq!(check("1s").code, 69);
+        node.serve();
+        waiting.join().unwrap().ok();
+    });
 }
 
 #[test]

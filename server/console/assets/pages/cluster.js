@@ -66,9 +66,9 @@ function NodeActions({ node: { id, state, replicas } }) {
       state === "in"
         ? html`<${Action} label="Drain" name="Drain node ${id}" action=${change("drain")}>
             <p>
-              Other nodes take over the partitions that it leads. It keeps its replicas, and can
-              then be stopped without a pause for clients. It returns to service when it starts
-              again.
+              Other nodes take over the partitions that it leads. It keeps its replicas, and returns
+              to service when it starts again. Before you stop it, check with${" "}
+              <code>millpond node can-stop ${id}</code> that the others keep a majority.
             </p>
           <//>`
         : html`<${Button}
