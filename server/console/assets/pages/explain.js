@@ -17,6 +17,7 @@ const MEANINGS = {
   SORT: "Sorts in memory",
   LIMIT: "Stops after enough documents",
   SKIP: "Skips documents",
+  RECORD_STORE_FAST_COUNT: "Reads the stored number of documents",
   EOF: "Has nothing to read",
 };
 /** The fields of a stage that the picture shows, and their labels. */
@@ -61,6 +62,21 @@ function draw(stage) {
   />`;
 }
 
+/**
+ * Returns the documents that the scan of a `plan` has examined and that its filter has accepted, and
+ * the collection scans of its subqueries. The totals in `stats` mix these, but a write has no plan.
+ */
+function countsOf(plan, stats) {
+  if (!plan) return { examined: stats.totalDocsExamined, matches: stats.nReturned, joinScans: 0 };
+  const [first] = [...plan.atShard, ...plan.atRouter];
+  const examined = plan.scan?.docsExamined ?? 0;
+  return {
+    examined,
+    matches: plan.scan?.filter && first?.$match ? first.nReturned : examined,
+    joinScans: plan.atRouter.reduce((sum, it) => sum + (it.subqueries?.collectionScans ?? 0), 0),
+  };
+}
+
 function Plan({ reply }) {
   const whole = parse(reply.$text);
   // A pipeline has the plan of its query as its first stage.
@@ -69,7 +85,8 @@ function Plan({ reply }) {
   const stats = (reply.stages?.[0].$cursor ?? reply).executionStats ?? {};
   const above = (input, { fields: [[name, value]] }) =>
     html`<${Box} name=${name} details=${[inline(value)]} inputs=${[input]} />`;
-  const isScan = namesIn(plan).includes("COLLSCAN") && stats.totalDocsExamined > stats.nReturned;
+  const { examined, matches, joinScans } = countsOf(reply.plan, stats);
+  const isScan = namesIn(plan).includes("COLLSCAN") && examined > matches;
   return html` <${Facts}
       of=${{
         Returned: count(stats.nReturned),
@@ -81,8 +98,15 @@ function Plan({ reply }) {
     ${
       isScan &&
       html`<${Notice} tone="warn">
-        The query uses no index: it examined ${plural(stats.totalDocsExamined, "document")} to
-        return ${count(stats.nReturned)}. An index on the fields of its filter would avoid that.
+        The query uses no index: it examined ${plural(examined, "document")} to
+        return ${count(matches)}. An index on the fields of its filter would avoid that.
+      <//>`
+    }
+    ${
+      joinScans > 0 &&
+      html`<${Notice} tone="warn">
+        Its subqueries needed ${plural(joinScans, "collection scan")}. An index on the joined fields
+        can avoid that for an equality.
       <//>`
     }
     ${
