@@ -206,8 +206,10 @@ impl Node {
         match self {
             Self::Field(_, Predicate::AnyItem(_) | Predicate::AnyDocument(_)) => 0,
             Self::Field(_, Predicate::Compare(comparison, _)) => 1 + *comparison as u8,
-            Self::Field(..) => u8::MAX - 1,
-            _ => u8::MAX,
+            Self::Field(..) => u8::MAX - 2,
+            // The other conditions spare it the documents on which it would fail.
+            Self::Expr(_) => u8::MAX,
+            _ => u8::MAX - 1,
         }
     }
 }

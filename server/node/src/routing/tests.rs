@@ -181,6 +181,15 @@ fn explain_counts_each_stage_and_its_subqueries() {
 }
 
 #[test]
+fn condition_beside_an_expression_guards_it() {
+    run(async |docs| {
+        let quotient = doc! {"$divide": [1, {"$subtract": ["$n", 400]}]};
+        let stage = doc! {"$match": {"$expr": quotient, "n": {"$ne": 400}}};
+        assert_eq!(aggregate(docs, stage, doc! {}).await, Ok(Vec::new()));
+    });
+}
+
+#[test]
 fn long_reads_leave_the_core() {
     run(async |docs| {
         for (result, variables) in [
