@@ -1,6 +1,7 @@
 //! The topics that were deleted so recently that a consumer may still be processing their records.
 //!
-//! An offset that names only its topic is ambiguous meanwhile; see the module `offsets`.
+//! During that time, an offset without a topic id may belong to the deleted topic or to a new one of
+//! the same name. `transactions/offsets.rs` uses this list to decide which.
 
 use millpond_runtime::Nanos;
 use std::{cell::RefCell, collections::BTreeMap};

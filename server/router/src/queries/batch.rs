@@ -125,11 +125,10 @@ impl Queries<'_> {
             cursor.input = Input::Nothing;
             return Ok(());
         };
+        let was_sharded_since = old.sharding.is_none() && collection.sharding.is_some();
         match &mut cursor.input {
             // The collection was empty when it was sharded.
-            input if collection.uuid == old.uuid && collection.sharding != old.sharding => {
-                *input = Input::Nothing
-            }
+            input if collection.uuid == old.uuid && was_sharded_since => *input = Input::Nothing,
             _ if collection.options != old.options || collection.sharding != old.sharding => {
                 return Err(DocumentError::collection_gone());
             }
