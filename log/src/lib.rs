@@ -23,10 +23,10 @@
 //! 1. Startup and background work: [`open`], [`tasks`].
 //! 2. Operations: [`append`], [`read`], [`lookup`], [`trim`], [`flush`], [`lifecycle`],
 //!    [`replication`], [`snapshot`], [`backpressure`], [`verify`], [`rewrite_uncommitted`],
-//!    [`collection`], [`spill`].
+//!    [`collection`], [`spill`], [`pinning`].
 //! 3. The open directory: the [`log`] handle and the [`log_dir`] behind it, which owns the
-//!    in-memory [`groups`] and the segment [`store`]; the [`retention`], [`history`] and
-//!    [`backlog`] policies.
+//!    in-memory [`groups`] and the segment [`store`]; the [`retention`], [`history`],
+//!    [`pins`] and [`backlog`] policies.
 //! 4. Files: [`journal`], [`segment`], [`trash`]. [`inspect`] dumps them offline.
 //! 5. State of one [`group`], without I/O: [`tail`], [`producers`], [`replica`], [`usage`].
 //! 6. Shared values: [`types`], [`entry`], [`lsn`], [`clock`], [`config`], [`error`], [`stats`].
@@ -55,6 +55,8 @@ mod log_dir;
 mod lookup;
 pub mod lsn;
 mod open;
+mod pinning;
+mod pins;
 pub mod producers;
 mod read;
 pub mod replica;

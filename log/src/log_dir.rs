@@ -7,6 +7,7 @@ use crate::{
     config::LogConfig,
     error::{LogError, Result},
     groups::Groups,
+    history::Room,
     journal::{
         Journal,
         batch::AfterSync,
@@ -15,6 +16,7 @@ use crate::{
         layout::Class,
     },
     lsn::Lsn,
+    pins::Pins,
     store::Store,
     types::{Advance, DiskUse},
 };
@@ -44,6 +46,7 @@ pub(crate) struct LogDir {
     pub(crate) backlog: Backlog,
     /// See [`crate::Log::set_working_bytes`].
     pub(crate) working_bytes: Cell<u64>,
+    pub(crate) pins: Pins,
     /// Wakes the task that flushes the backlog.
     pub(crate) wake_backlog: Notify,
     /// Wakes the flusher.
@@ -78,6 +81,7 @@ impl LogDir {
             store,
             backlog: Backlog::default(),
             working_bytes: Cell::new(0),
+            pins: Pins::default(),
             wake_backlog: Notify::new(),
             wake_flusher: Notify::new(),
             wake_checkpointer: Notify::new(),
@@ -418,6 +422,8 @@ impl LogDir {
     pub(crate) async fn check_disk_space(&self) {
         let reserve = self.config().disk_reserve_bytes;
         let Ok(space) = self.rt.space(&self.dir).await else { return };
+        let room = Room::of(space.free, reserve.saturating_add(self.working_bytes.get()), reserve);
+        self.pins.set_disk_short(room < Room::Ample);
         let before = self.backlog_fill();
         self.backlog.set_space(space, self.config());
         if self.backlog_fill() != before {

@@ -43,6 +43,10 @@ impl Producer {
     /// The highest byte of the ids of publishers, which append the events of document transactions.
     pub const PUBLISHER_PREFIX: i64 = 0x7e;
 
+    /// The fields of a batch of events that is never repeated. Like any batch without a producer,
+    /// it has the id -1, for which clients ignore the epoch.
+    pub const LOCAL_PUBLISHER: Self = Self { id: -1, epoch: -2, base_sequence: -1 };
+
     /// Whether an id is that of a publisher. A publisher may repeat a batch after any time.
     #[must_use]
     pub fn is_publisher(id: i64) -> bool {
@@ -91,6 +95,16 @@ fn field(name: &'static str, ok: bool, value: i64) -> Result<(), BatchError> {
 }
 
 impl Header {
+    /// Returns the commit time of the events of a document transaction, in milliseconds since 1970.
+    /// `None` for any other batch, and if compaction has replaced that time.
+    #[must_use]
+    pub fn event_ms(&self) -> Option<i64> {
+        let Producer { id, epoch, .. } = Producer::LOCAL_PUBLISHER;
+        let is_event = Producer::is_publisher(self.producer_id)
+            || (self.producer_id, self.producer_epoch) == (id, epoch);
+        (is_event && self.delete_horizon().is_none()).then_some(self.base_timestamp)
+    }
+
     /// Parses a header and checks the ranges of its fields. The records and CRC are not checked,
     /// and `batch_len` may exceed `bytes.len()`.
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {

@@ -208,11 +208,12 @@ async fn visit(
     compacted
 }
 
-/// Returns a collection's floor, lowered to the segments that the synced journal has as sealed.
+/// Returns a collection's floor, lowered to its pin and to the segments that the synced journal has
+/// as sealed.
 fn floor_of(log_dir: &LogDir, group: GroupId) -> Option<Floor> {
     let groups = log_dir.groups.borrow();
     let (floor, active_base) = (groups.floor(group)?, groups.get(group)?.synced_active_base?);
-    Some(Floor { offset: floor.offset.min(active_base), ..floor })
+    Some(Floor { offset: floor.offset.min(active_base).min(log_dir.pins.limit(group)), ..floor })
 }
 
 /// Runs a pass over a claimed collection, if one is due.
@@ -246,6 +247,7 @@ async fn compact(
         log_dir.stopping() || floor_of(log_dir, group).is_none_or(|now| now.offset < floor.offset)
     };
     let level = log_dir.config().compression_level;
+    log_dir.pins.note_compaction(group, newest.next_offset);
     let pass = Pass::new(segments, floor.previous, &is_cancelled, policy, level);
     let Some(survey) = pass.survey(newest.next_offset, floor.offset).await? else { return Ok(()) };
     (progress.horizon, progress.last) = (survey.horizon(), None);

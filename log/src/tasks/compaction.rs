@@ -30,7 +30,7 @@ use crate::{
 use millpond_runtime::{GroupId, Offset, Rt, rt::to_next};
 use std::rc::Rc;
 
-/// Interval between checks of a group whose sealed segments wait for a transaction to end.
+/// Interval between checks of a group whose sealed segments wait for a transaction or a pin.
 const TRANSACTION_POLL_MS: i64 = 1000;
 
 /// Compacts groups as they become due, until the log stops. Runs as a separate task because one
@@ -75,6 +75,7 @@ async fn maybe_compact(log_dir: &LogDir, group: GroupId, now_ms: i64) -> Result<
     }
     let (sealed, unsealed) = compaction_inputs(&log_dir.store, &log_dir.groups.borrow(), group)?;
     let decided = log_dir.groups.borrow().get(group).map_or(Offset(0), Group::decided_offset);
+    let decided = decided.min(log_dir.pins.limit(group));
     let is_waiting = |sealed: &[Sealed]| sealed.last().is_some_and(|s| s.next_offset > decided);
     let has_many_aborted = |from| {
         log_dir.groups.borrow().get(group).is_some_and(|g| g.producers.has_many_aborted(from))
@@ -108,6 +109,7 @@ async fn compact(log_dir: &LogDir, group: GroupId, force: bool, now_ms: i64) -> 
         let Some(g) = groups.get(group).filter(|g| g.config.compact) else { return Ok(()) };
         let Some(active_base) = g.synced_active_base else { return Ok(()) };
         let (start, end) = (g.start_offset, active_base.min(g.decided_offset()));
+        let end = end.min(log_dir.pins.limit(group));
         let sealed = segments.sealed();
         if sealed[pick(&sealed, end, &g.config, now_ms)].iter().all(Sealed::is_clean) {
             return Ok(());
@@ -120,6 +122,7 @@ async fn compact(log_dir: &LogDir, group: GroupId, force: bool, now_ms: i64) -> 
     // Pick again, since a trim may have removed segments meanwhile.
     let range = pick(&segments.sealed(), end, &config, now_ms);
     let level = log_dir.config().compression_level;
+    log_dir.pins.note_compaction(group, end);
     let done = compact::run(&segments, range, &outcomes, &config, level, now_ms).await;
     drop(claim);
     // Deletion of a dropped group may be waiting for the claim.

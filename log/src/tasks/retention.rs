@@ -7,6 +7,7 @@ use crate::{
     deadlines::NEVER,
     error::Result,
     log_dir::LogDir,
+    pins,
     retention::{LogSummary, RETRY_MS, decide, future_segments, late_ms},
     types::Part,
 };
@@ -113,6 +114,11 @@ async fn retain(log_dir: &LogDir, group: GroupId, now: Now) -> Result<()> {
         } else {
             now_ms.saturating_add(millis(g.config.producer_expiry_ms / 4).max(RETRY_MS))
         };
+        let (pin, start) = (log_dir.pins.limit(group), g.start_offset);
+        if decision.start.is_some_and(|wanted| wanted > pin) {
+            decision.start = Some(pin).filter(|pin| *pin > start);
+            decision.next_check_ms = now_ms.saturating_add(pins::POLL_MS);
+        }
         groups
             .retain_by(group, decision.next_check_ms.min(forget_ms).max(now_ms.saturating_add(1)));
         decision.start
