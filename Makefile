@@ -34,6 +34,11 @@ setup-test:
 build: setup-build ## Build `millpond` and its benchmark harness, optimised
 	$(CARGO) build --release $(FLAGS)
 
+# The dependencies keep their settings, so they are not compiled again.
+rebuild: setup-build ## The same for the loop of edit and measure: incremental, and a little slower to run
+	CARGO_INCREMENTAL=1 $(CARGO) build --release $(FLAGS) --config profile.release.codegen-units=256 \
+		--config 'profile.release.package."*".codegen-units=1'
+
 build-dist: setup-build ## The same with link-time optimisation, for shipping; takes longer
 	$(CARGO) build --profile dist $(FLAGS)
 
@@ -97,7 +102,10 @@ document-sim: setup-build ## Simulate collections on whole nodes [SEEDS=500 FIRS
 	SEEDS=$(or $(SEEDS),500) $(SIMULATE_NODES) documents::documents_are_linearizable
 
 bank-sim: setup-build ## Simulate transactions on documents and events [SEEDS=500 FIRST=0, or SEED=]
-	SEEDS=$(or $(SEEDS),500) $(SIMULATE_NODES) transactions:: --skip regions::
+	SEEDS=$(or $(SEEDS),500) $(SIMULATE_NODES) transactions:: --skip regions:: --skip backups::
+
+backup-sim: setup-build ## Simulate backups, and restores to random times [SEEDS=500 FIRST=0, or SEED=]
+	SEEDS=$(or $(SEEDS),500) $(SIMULATE_NODES) restore_to_a_random_time
 
 region-sim: setup-build ## Simulate replication between regions [SEEDS=500 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),500) $(SIMULATE_NODES) regions::

@@ -228,3 +228,45 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has recorded {{ $value | humanize }} conflicts"
           description: "Acknowledged writes have lost. See `millpond region conflicts list`."
+  - name: millpond-backups
+    rules:
+      - alert: MillpondBackupOld
+        expr: time() - max by (job) (millpond_backup_restorable_timestamp_seconds) > 300
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The backup of {{ $labels.job }} is more than five minutes old"
+          description: "Later writes cannot be restored. `millpond backup status` shows the reason."
+      - alert: MillpondBackupFailing
+        expr: max by (job) (millpond_backup_failing) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} cannot write to the repository of its backup"
+          description: "Writes go on, and the logs keep what is not uploaded while their disks have room."
+      - alert: MillpondBackupGap
+        expr: max by (job) (millpond_backup_gaps) > min by (job) (min_over_time(millpond_backup_gaps[1h]))
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The backup of {{ $labels.job }} has a new gap"
+          description: "A partition lost records before they were uploaded. See `millpond backup status`."
+      - alert: MillpondBackupDrillFailed
+        expr: max by (job) (millpond_backup_drill_failed) == 1
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The last drill of the backup of {{ $labels.job }} has failed"
+          description: "A restore may fail too. Run `millpond backup verify`."
+      - alert: MillpondRestoreNotFinished
+        expr: max by (job) (millpond_restore_paused_topics) > 0
+        for: 24h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has restored topics in which nothing expires"
+          description: "Their projections wait too. Run `millpond restore finish`."

@@ -104,6 +104,7 @@ fn check_frame(frame: &Frame) {
         Leads: Leads Done,
         Rebalance: Rebalance RebalanceReply,
         Starts: Starts Starts,
+        Backup: Opaque Opaque,
         JoinTransaction: JoinTransaction JoinTransactionReply,
         EndTransaction: EndTransaction EndTransactionReply,
         AlterUser: AlterUser Done,

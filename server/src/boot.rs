@@ -17,8 +17,9 @@
 //! ```
 //!
 //! A failing core requests a shutdown and closes its end of the mesh, which unblocks the cores that
-//! The steps themselves are in [`millpond_node::startup`].
+//! wait for it. The steps themselves are in [`millpond_node::startup`].
 
+use millpond_backup::Opener;
 use millpond_frontend::{Frontend, Listeners};
 use millpond_metadata::catalog::DiskGeneration;
 use millpond_node::{
@@ -56,6 +57,8 @@ pub struct Start {
     pub mesh: Vec<Sender<Call>>,
     /// Time that this core has been busy, in ns.
     pub busy: fn(&Runtime) -> Nanos,
+    /// Opens the storage of a backup.
+    pub objects: Opener,
 }
 
 /// Runs a core from its start until the node has stopped.
@@ -122,7 +125,7 @@ pub struct Started {
 /// Starts a core and opens its listeners: the first part of [`run`], and all that fuzzing the
 /// frontend needs. Returns `None` if shutdown starts first.
 pub async fn begin(rt: Runtime, start: Start) -> Result<Option<Started>, StartFailed> {
-    let Start { config, shared, calls, mesh, busy } = start;
+    let Start { config, shared, calls, mesh, busy, objects } = start;
     let me = rt.core();
     let (mut joined, mut initialized, mut needs_bootstrap_check) = (None, false, false);
     let mut trusted_ms = rt.wall_ms();
@@ -188,6 +191,7 @@ pub async fn begin(rt: Runtime, start: Start) -> Result<Option<Started>, StartFa
     millpond_node::verification::start(&core);
     report::start(&core, busy);
     millpond_projections::start(&core);
+    millpond_backup::start(&core, objects);
     Ok(Some(Started { core, frontend, ports, needs_bootstrap_check }))
 }
 

@@ -294,6 +294,10 @@ fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, S
         seed: seed(),
         data_dirs: vec![config.node.data.clone()],
     };
+    let storage = millpond_objects::Storage::start().map_err(|e| {
+        StartFailed::new("cannot start a thread", e, "raise the limit on processes")
+    })?;
+    let objects: millpond_backup::Opener = Arc::new(move |_, url| storage.open(url));
     let main = move |rt: Runtime| {
         use millpond_runtime::Rt;
         let mine = calls
@@ -302,7 +306,7 @@ fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, S
             .get_mut(usize::from(rt.core().0))
             .and_then(Option::take);
         let (config, shared, mesh) = (Arc::clone(&node), Arc::clone(&shared), senders.clone());
-        let rt = rt.with_tls(tls.clone());
+        let (rt, objects) = (rt.with_tls(tls.clone()), Arc::clone(&objects));
         async move {
             let Some(calls) = mine else {
                 return Err(StartFailed::new(
@@ -311,7 +315,7 @@ fn start(config: &ServeConfig, shared: &Arc<Shared>) -> Result<Cores<Outcome>, S
                     "report this as a bug",
                 ));
             };
-            boot::run(rt, Start { config, shared, calls, mesh, busy: Runtime::busy }).await
+            boot::run(rt, Start { config, shared, calls, mesh, busy: Runtime::busy, objects }).await
         }
     };
     config.runtime.start(&cores, main).map_err(|e| {

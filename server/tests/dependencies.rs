@@ -154,9 +154,30 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
         ],
         &[],
     ),
+    ("millpond-repository", &[], &[]),
+    (
+        "millpond-backup",
+        &[
+            "millpond-batch",
+            "millpond-coordinator",
+            "millpond-log",
+            "millpond-metadata",
+            "millpond-node",
+            "millpond-partition",
+            "millpond-projections",
+            "millpond-repository",
+            "millpond-router",
+            "millpond-runtime",
+            "millpond-shard",
+            "millpond-telemetry",
+            "millpond-wire",
+        ],
+        &[],
+    ),
     (
         "millpond-frontend",
         &[
+            "millpond-backup",
             "millpond-batch",
             "millpond-bson",
             "millpond-calls",
@@ -183,6 +204,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
     ("millpond-formats", &["millpond-bson"], &[]),
     // The console accesses its node as a client does, so it has no rights of its own.
     ("millpond-console", &["millpond-bson", "millpond-client", "millpond-formats"], &[]),
+    ("millpond-objects", &["millpond-repository"], &[]),
     (
         "millpond-cli",
         &[
@@ -190,6 +212,8 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
             "millpond-client",
             "millpond-formats",
             "millpond-metadata",
+            "millpond-objects",
+            "millpond-repository",
             "millpond-runtime",
             "millpond-wire",
         ],
@@ -204,6 +228,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
     (
         "millpond",
         &[
+            "millpond-backup",
             "millpond-cli",
             "millpond-console",
             "millpond-coordinator",
@@ -211,6 +236,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
             "millpond-log",
             "millpond-metadata",
             "millpond-node",
+            "millpond-objects",
             "millpond-projections",
             "millpond-raft",
             "millpond-regions",
@@ -226,6 +252,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
             "millpond-client",
             "millpond-kafka",
             "millpond-query",
+            "millpond-repository",
             "millpond-router",
             "millpond-runtime",
             "millpond-shard",
@@ -246,6 +273,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
             "millpond-node",
             "millpond-query",
             "millpond-raft",
+            "millpond-repository",
             "millpond-runtime",
             "millpond-store",
             "millpond-wire",
@@ -285,6 +313,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
         "tokio",
         &[
             "millpond",
+            "millpond-backup",
             "millpond-bench",
             "millpond-calls",
             "millpond-cli",
@@ -293,6 +322,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
             "millpond-coordinator",
             "millpond-log",
             "millpond-node",
+            "millpond-objects",
             "millpond-partition",
             "millpond-projections",
             "millpond-raft",

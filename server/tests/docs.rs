@@ -111,6 +111,7 @@ fn rendered() -> (BTreeSet<String>, BTreeSet<String>) {
     core.cluster.topics.push(LedSnapshot::default());
     let peers = vec![PeerRegionSnapshot::default()];
     core.region = Some(RegionSnapshot { peers, ..RegionSnapshot::default() });
+    (core.backup, core.restored_paused) = (Some(<_>::default()), 1);
     let text = millpond::prometheus::render("1", true, vec![core]);
     let lines = || text.lines().filter(|line| !line.starts_with('#'));
     let names =

@@ -7,6 +7,7 @@
     reason = "real processes and files"
 )]
 
+mod backup;
 mod bounded;
 mod cli;
 mod cluster;

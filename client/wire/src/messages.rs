@@ -111,11 +111,13 @@ pub enum Kind {
     CanStop = 39,
     /// [`FinalizeUpgrade`] → [`FinalizeUpgradeReply`].
     FinalizeUpgrade = 40,
+    /// Between nodes: a step of a backup or of a restore, as an [`Opaque`].
+    Backup = 41,
 }
 
 impl Kind {
     /// The number of kinds, including [`Kind::Unknown`].
-    pub const COUNT: usize = Self::FinalizeUpgrade as usize + 1;
+    pub const COUNT: usize = Self::Backup as usize + 1;
 
     /// Whether this is an ordinary client request, as opposed to one for nodes and operators.
     #[must_use]
@@ -147,6 +149,7 @@ impl Kind {
                 | Self::EndTransaction
                 | Self::DisownTransaction
                 | Self::WhoLeads
+                | Self::Backup
         )
     }
 }
@@ -1763,6 +1766,9 @@ pub struct EndTransaction {
     /// The consumer groups with offsets in the transaction.
     #[prost(string, repeated, tag = "6")]
     pub groups: Vec<String>,
+    /// The commit time, in milliseconds since 1970; 0 if there is none.
+    #[prost(int64, tag = "7")]
+    pub commit_ms: i64,
 }
 
 /// Checks with the producer's coordinator whether it will end a transaction that is open in a
@@ -1807,4 +1813,12 @@ pub struct EndTransactionReply {
     /// Groups.
     #[prost(string, repeated, tag = "2")]
     pub groups: Vec<String>,
+}
+
+/// A request or a response whose encoding only the nodes know.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Opaque {
+    /// The encoded message.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub body: bytes::Bytes,
 }

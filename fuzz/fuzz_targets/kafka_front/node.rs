@@ -83,6 +83,7 @@ impl Node {
                 calls: called,
                 mesh: vec![calls],
                 busy: |_| 0,
+                objects: Arc::new(|_, _| Rc::new(millpond_repository::MemoryObjects::default())),
             };
             let started = boot::begin(rt, start).await.expect("a first start");
             *here.borrow_mut() = Some(started.expect("startup is not interrupted"));

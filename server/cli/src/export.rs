@@ -11,17 +11,14 @@ use crate::{
     output::Output,
     progress::Progress,
     remote::Remote,
-    units::Point,
+    units::Instant,
 };
 use clap::{Args, ValueEnum};
 use millpond_bson::{Document, ValueRef, json};
-use millpond_client::{Client, Cursor, Position, bson};
+use millpond_client::{Client, Cursor, bson};
 use millpond_formats::{csv, lookup};
 use serde_json::json;
-use std::{
-    path::PathBuf,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{path::PathBuf, time::Duration};
 
 /// Size at which encoded documents are written, in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -68,8 +65,8 @@ pub(crate) struct Export {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     limit: Option<i64>,
     /// Export the documents as they were at this time, such as 2026-01-31T12:00:00Z, or 2h ago
-    #[arg(long, value_name = "TIME", value_parser = instant)]
-    at: Option<SystemTime>,
+    #[arg(long, value_name = "TIME")]
+    at: Option<Instant>,
     /// Form of Extended JSON [default: relaxed]
     #[arg(long, alias = "jsonFormat", value_enum, value_name = "FORM")]
     json_format: Option<JsonFormat>,
@@ -93,13 +90,6 @@ pub(crate) struct Export {
 enum JsonFormat {
     Relaxed,
     Canonical,
-}
-
-fn instant(text: &str) -> Result<SystemTime, String> {
-    match text.parse::<Point>().map(|point| point.0) {
-        Ok(Position::Time(ms)) => Ok(UNIX_EPOCH + Duration::from_millis(ms.max(0) as u64)),
-        _ => Err("give a time such as 2026-01-31T12:00:00Z, or an age such as 2h".into()),
-    }
 }
 
 impl Export {
@@ -149,7 +139,7 @@ impl Export {
         let all = reply.get_array("collections").into_iter().flatten();
         Ok(all.filter_map(bson::Bson::as_document).any(|it| {
             it.get_str("ns").is_ok_and(|name| name == self.namespace.to_string())
-                && it.get_datetime("droppedAt").is_ok_and(|time| time.to_system_time() >= at)
+                && it.get_datetime("droppedAt").is_ok_and(|time| time.timestamp_millis() >= at.0)
         }))
     }
 
@@ -173,7 +163,8 @@ impl Export {
 
     async fn find(&self, client: &Client) -> Result<Cursor<bson::Document>> {
         let collection = client.collection(&self.namespace.to_string());
-        let collection = self.at.iter().fold(collection, |collection, time| collection.at(*time));
+        let collection =
+            self.at.iter().fold(collection, |collection, time| collection.at(time.system_time()));
         let mut find = collection.find(self.query.clone().unwrap_or_default());
         if !self.fields.is_empty() {
             // A column may name an element of an array, which a projection cannot select.

@@ -1,6 +1,6 @@
 //! Reads a file or standard input on a dedicated thread, decompressing it if needed.
 
-use crate::backup;
+use crate::topic_file;
 use flate2::bufread::MultiGzDecoder;
 use std::{
     fs::File,
@@ -156,7 +156,7 @@ fn read_lines(mut source: Reader, send: &mpsc::Sender<io::Result<Chunk>>) -> io:
                 ended = true;
                 break;
             }
-            if number == 1 && chunk.bytes.starts_with(backup::MAGIC) {
+            if number == 1 && chunk.bytes.starts_with(topic_file::MAGIC) {
                 bytes_max = BACKUP_LINE_BYTES_MAX;
             }
             if n > bytes_max {

@@ -13,7 +13,7 @@
 //! - `template`: templates for JSON values
 //! - `input`: lines from files
 //! - `output`: files that are written
-//! - `backup`: the lossless file of a topic
+//! - `topic_file`: the lossless file of a topic
 //! - `documents`: JSON, CSV and BSON files
 //! - `fields`: keys and timestamps in JSON
 //! - `progress`: the progress bar
@@ -26,10 +26,12 @@
     reason = "the command is an application: it lives in tokio, with files and a clock of its own"
 )]
 
+mod admin_command;
 mod backup;
 mod bench;
 mod can_stop;
 mod certificate;
+mod changes;
 mod cluster;
 mod collection;
 mod complete;
@@ -70,6 +72,7 @@ mod tests;
 pub mod text;
 mod top;
 mod topic;
+mod topic_file;
 pub mod units;
 mod upgrade;
 mod user;
@@ -111,6 +114,11 @@ enum Command {
     Import(import::Import),
     Export(export::Export),
     History(history::History),
+    #[command(subcommand)]
+    Backup(backup::Backup),
+    Restore(backup::restore::Restore),
+    Changes(changes::Changes),
+    Undo(backup::undo::Undo),
     #[command(subcommand)]
     Collection(collection::Collection),
     #[command(subcommand)]
@@ -212,6 +220,10 @@ fn run(program: &dyn Program, cli: Cli, matches: &ArgMatches) -> Result {
         Command::Import(args) => block_on(args.run(&global, &mut out))?,
         Command::Export(args) => block_on(args.run(&global, &mut out))?,
         Command::History(args) => block_on(args.run(&global, &mut out))?,
+        Command::Backup(args) => block_on(args.run(&global, &mut out))?,
+        Command::Restore(args) => block_on(args.run(&global, &mut out))?,
+        Command::Changes(args) => block_on(args.run(&global, &mut out))?,
+        Command::Undo(args) => block_on(args.run(&global, &mut out))?,
         Command::Certificate(args) => args.run(&mut out)?,
         Command::Doctor(args) => args.run(&mut out)?,
         Command::Bench(args) => bench::bench(&args, &global)?,

@@ -1,7 +1,6 @@
 //! `millpond produce`: writes lines of standard input or a file as records, or restores a backup.
 
 use crate::{
-    backup::{self, Header},
     fail::{Fail, Result},
     fields::{Fields, Found},
     global::Global,
@@ -9,6 +8,7 @@ use crate::{
     out::Out,
     progress::{Progress, thousands},
     remote::{Codec, Outgoing, Producer, ProducerOptions, Remote},
+    topic_file::{self, Header},
     units::{self, show_time},
 };
 use bytes::Bytes;
@@ -131,7 +131,7 @@ impl Produce {
             .await?;
         let mut progress = Progress::new(out, input.bytes_total);
         let mut stats = InputStats::default();
-        let mut backup = header.map(|_| backup::Reader::default());
+        let mut backup = header.map(|_| topic_file::Reader::default());
         let sent = self
             .send_all(&mut input, backup.as_mut(), &mut producer, &mut progress, &mut stats)
             .await;
@@ -157,7 +157,7 @@ impl Produce {
         }
         let doing = format!("read {}", input.name);
         let line = input.peek().await.map_err(|e| Fail::io(doing, &e))?;
-        line.filter(|line| line.starts_with(backup::MAGIC)).map(Header::parse).transpose()
+        line.filter(|line| line.starts_with(topic_file::MAGIC)).map(Header::parse).transpose()
     }
 
     /// Finds or creates the topic for a backup. Also returns the settings that a new topic gets
@@ -207,7 +207,7 @@ impl Produce {
     async fn send_all(
         &self,
         input: &mut Input,
-        mut backup: Option<&mut backup::Reader>,
+        mut backup: Option<&mut topic_file::Reader>,
         producer: &mut Producer,
         progress: &mut Progress,
         stats: &mut InputStats,

@@ -2,7 +2,6 @@
 //! output, a backup or another topic.
 
 use crate::{
-    backup::{self, Header},
     fail::{Fail, Result},
     global::Global,
     out::Out,
@@ -11,6 +10,7 @@ use crate::{
     remote::{Outgoing, Producer, ProducerOptions, Remote},
     show::Format,
     source::{ReadSpec, Source, Transactions},
+    topic_file::{self, Header},
     units::{POSITIONS, Point, Rate},
 };
 use bytes::Bytes;
@@ -158,7 +158,10 @@ impl Replay {
         let header =
             async || Ok::<_, Fail>(Header::of(&remote.describe_topic(&self.topic).await?.0));
         if let Some(path) = &self.output {
-            return Ok(Target::Backup(Box::new(backup::Writer::create(path, &header().await?)?)));
+            return Ok(Target::Backup(Box::new(topic_file::Writer::create(
+                path,
+                &header().await?,
+            )?)));
         }
         let Some(into) = &self.into else { return Ok(Target::Out(Vec::new())) };
         let source = header().await?;
@@ -195,7 +198,7 @@ impl Replay {
 /// The destination of replayed records.
 enum Target {
     Out(Vec<u8>),
-    Backup(Box<backup::Writer>),
+    Backup(Box<topic_file::Writer>),
     /// With another number of partitions than the source, the keys determine the partitions.
     Topic {
         producer: Box<Producer>,

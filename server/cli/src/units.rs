@@ -2,7 +2,10 @@
 
 use jiff::{Span, Timestamp, civil, tz::TimeZone};
 use millpond_client::Position;
-use std::{str::FromStr, time::Duration};
+use std::{
+    str::FromStr,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 /// A number of bytes: `4096`, `64k`, `1.5GiB`, `10MB`.
 ///
@@ -118,6 +121,27 @@ impl FromStr for Point {
         let expected = "expected `earliest`, `latest`, an \
             offset, a time such as 2026-01-31T12:00:00Z, or an age such as 15m";
         time(text).map(|ms| Self(Position::Time(ms))).ok_or_else(|| expected.into())
+    }
+}
+
+/// A [`time`] on the command line, or a number of milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Instant(pub(crate) i64);
+
+impl Instant {
+    pub(crate) fn system_time(self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_millis(self.0.max(0) as u64)
+    }
+}
+
+impl FromStr for Instant {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.parse() {
+            Ok(Point(Position::Time(ms))) => Ok(Self(ms)),
+            _ => Err("expected a time such as 2026-01-31T12:00:00Z, or an age such as 15m"),
+        }
     }
 }
 

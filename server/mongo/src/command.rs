@@ -1,6 +1,7 @@
 //! Typed commands. Each parser checks the arguments of a [`crate::Request`] other than the common
 //! ones and the collection's name. Filters, updates and pipelines stay BSON.
 
+pub mod backup;
 pub mod coll_mod;
 pub mod collection;
 pub mod connection;

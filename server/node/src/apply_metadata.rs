@@ -38,13 +38,28 @@ impl Core {
             replicated = self.partitions.replicated_topics();
             replicated.extend(self.catalog.borrow().regions().map.streams.keys().cloned());
         }
+        let mut restored = Vec::new();
+        if effects.contains(&Effect::Backup) {
+            self.follow_backup();
+            let catalog = self.catalog.borrow();
+            restored.extend(
+                catalog.topics().filter(|it| it.restored_by != 0).map(|it| it.name.clone()),
+            );
+        }
         self.apply_effects(effects).await?;
-        for topic in topics.iter().chain(&replicated) {
+        for topic in topics.iter().chain(&replicated).chain(&restored) {
             self.refresh_route(topic);
         }
         self.coordinators.note_changed(topics);
         self.home.metadata_applied(self);
         Ok(())
+    }
+
+    /// Pins the logs and notes arrivals, if the catalog has a backup.
+    fn follow_backup(&self) {
+        let is_on = self.catalog.borrow().backup().is_some();
+        self.backup.set_on(is_on);
+        self.log_dirs.logs().for_each(|log| log.set_pinning(is_on));
     }
 
     /// Changes the catalog, and notes which of `names` lose their topic or cease to be vacant.
@@ -84,6 +99,7 @@ impl Core {
         let mut topics: Vec<String> = catalog.topics().map(|t| t.name.clone()).collect();
         topics.extend(self.catalog.borrow().topics().map(|t| t.name.clone()));
         self.noting_names(&topics, || self.catalog.replace(catalog));
+        self.follow_backup();
         self.apply_effects(effects).await?;
         self.refresh_peers();
         topics.iter().for_each(|topic| self.refresh_route(topic));
@@ -120,7 +136,7 @@ impl Core {
                     continue;
                 }
                 // The caller refreshes the routes, once the logs of their topics exist.
-                Effect::Regions => continue,
+                Effect::Regions | Effect::Backup => continue,
                 Effect::Nodes => {
                     self.refresh_peers();
                     continue;

@@ -4,9 +4,11 @@
 //! live in the crate's other modules.
 
 pub(crate) mod append_queues;
+pub mod backup;
 pub mod catalog;
 pub mod clock;
 pub mod coordinators;
+pub mod extensions;
 pub(crate) mod follower_starts;
 pub(crate) mod home;
 pub mod leaders;
@@ -26,9 +28,11 @@ use crate::{
     config::log_dir_name,
     core::{
         append_queues::{ForwardedQueue, TransferQueues},
+        backup::BackupLink,
         catalog::LocalCatalog,
         clock::Clock,
         coordinators::Coordinators,
+        extensions::Extensions,
         follower_starts::FollowerStarts,
         home::Home,
         leaders::LeaderCache,
@@ -47,7 +51,7 @@ use crate::{
 };
 use millpond_log::Log;
 use millpond_metadata::{
-    catalog::{FOUNDER, LogDirId, META_GROUP, Replicas, regions::RegionId},
+    catalog::{FOUNDER, Hold, LogDirId, META_GROUP, Replicas, regions::RegionId},
     quota::Quotas,
 };
 use millpond_partition::Partition;
@@ -117,6 +121,10 @@ pub struct Core {
     pub(crate) follower_starts: FollowerStarts,
     /// Executes commands on documents.
     pub router: Rc<Router>,
+    /// Its part in the continuous backup.
+    pub backup: BackupLink,
+    /// The state of the crates above the node.
+    pub extensions: Extensions,
 }
 
 impl Core {
@@ -182,6 +190,8 @@ impl Core {
             clock: Clock::new(rt.clone()),
             reconcile_queue: ReconcileQueue::default(),
             follower_starts: FollowerStarts::default(),
+            backup: BackupLink::default(),
+            extensions: Extensions::default(),
             rt,
             config,
             shared,
@@ -260,6 +270,12 @@ impl Core {
     #[must_use]
     pub fn partition(&self, group: GroupId) -> Option<Rc<Partition>> {
         self.partitions.get(group)
+    }
+
+    /// Returns the partitions that this core owns.
+    #[must_use]
+    pub fn owned_partitions(&self) -> Vec<Rc<Partition>> {
+        self.partitions.all()
     }
 
     /// Rebuilds the route of one topic from the catalog.
@@ -358,7 +374,7 @@ impl Core {
                 move |group| {
                     let core = decides.upgrade();
                     core.and_then(|core| core.partition(group))
-                        .is_some_and(|partition| partition.serves().is_ok())
+                        .is_some_and(|it| it.serves().is_ok() && it.hold.get() == Hold::None)
                 },
             );
         }

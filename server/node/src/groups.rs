@@ -127,20 +127,21 @@ impl Core {
         .await
     }
 
-    /// Raises an offset to that of a committed transaction on documents, whoever the members are.
-    pub(crate) async fn advance_offset(
+    /// Raises offsets for a transaction on documents or for a restore, whoever the members are.
+    /// They count as committed at `commit_ms`, or now if that is 0.
+    pub async fn advance_offsets(
         self: &Rc<Self>,
         group: String,
-        position: Position,
+        offsets: Vec<Position>,
+        commit_ms: i64,
     ) -> Result<(), Failure> {
-        let request =
-            CommitOffsets { group: group.clone(), offsets: vec![position], ..<_>::default() };
+        let request = CommitOffsets { group: group.clone(), offsets, ..<_>::default() };
         let advance = move |core: Rc<Self>, handle: CoordinatorRef, partition| async move {
             let here = core.offsets(partition)?;
             await_capacity(&core.rt, &here.log, CAPACITY_WAIT).await;
             handle.wait_applied(&here).await?;
-            let now_ms = core.times().retention_start_ms();
-            let commit = handle.coordinator.borrow().advance(now_ms, &request);
+            let at_ms = if commit_ms > 0 { commit_ms } else { core.times().retention_start_ms() };
+            let commit = handle.coordinator.borrow().advance(at_ms, &request);
             if commit.records.is_empty() {
                 here.confirm_in(handle.term()).await?;
                 return Ok(commit.reply);

@@ -72,7 +72,7 @@ impl Core {
         let here: Vec<GroupId> = self.partitions.groups();
         for group in here {
             let Some(partition) = self.partition(group) else { continue };
-            if partition.serves().is_ok() {
+            if partition.leads().is_ok() {
                 report.leads.push(group.0);
                 let catalog = self.catalog.borrow();
                 let found = catalog

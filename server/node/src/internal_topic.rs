@@ -34,14 +34,15 @@ pub(crate) async fn replay(
     Ok(state.high_watermark)
 }
 
-/// Passes the keyed records in an offset range to `apply`.
+/// Passes the keyed records in an offset range to `apply`. Returns the timestamp of the last.
 pub(crate) async fn replay_range(
     rt: &Runtime,
     log: &Log,
     group: GroupId,
     (mut next, end): (Offset, Offset),
     mut apply: impl FnMut(&[u8], Option<&[u8]>) -> Result<(), BadRecord>,
-) -> Result<(), StartFailed> {
+) -> Result<i64, StartFailed> {
+    let mut last_ms = 0;
     let doing = || format!("cannot read internal group {}", group.0);
     while next < end {
         let limits = ReadLimits { bytes_max: READ_BYTES, end };
@@ -61,6 +62,7 @@ pub(crate) async fn replay_range(
                 let Some(key) = record.key.as_deref().filter(|_| record.offset >= next.0) else {
                     continue;
                 };
+                last_ms = record.timestamp;
                 apply(key, record.value.as_deref())
                     .map_err(|e| StartFailed::new(doing(), &e, e.advice()))?;
             }
@@ -72,7 +74,7 @@ pub(crate) async fn replay_range(
         next = read.next;
         rt.yield_if_needed().await;
     }
-    Ok(())
+    Ok(last_ms)
 }
 
 /// Waits up to `wait` for capacity in a log, and only briefly if the disk is full. If there is
@@ -96,12 +98,11 @@ pub(crate) async fn await_capacity(rt: &Runtime, log: &millpond_log::Log, wait: 
 /// Appends `records` to an internal partition as one batch and returns the pending append. Fails if
 /// the log has no capacity.
 pub(crate) fn append_records(
-    rt: &Runtime,
+    now_ms: i64,
     partition: &Partition,
     records: &[Record],
     disk: DiskUse,
 ) -> Result<Pending, Failure> {
-    let now_ms = rt.wall_ms();
     // The tail keeps the whole allocation.
     let bytes_of = |r: &Record| r.key.len() + r.value.as_ref().map_or(0, |value| value.len());
     let bytes: usize = records.iter().map(|record| RECORD_OVERHEAD_BYTES + bytes_of(record)).sum();

@@ -17,6 +17,7 @@
 //!   [`clock_sync`], [`serve_calls`], [`sweep`], [`verification`]
 //! - administration: [`startup`], [`health`], [`can_stop`], [`cluster_version`], [`disk`],
 //!   [`replica_stats`]
+//! - for the backup: [`settle`]
 //!
 //! **State** is in [`core`]: a [`Core`] is made of components that each own their part. It
 //! reaches the replication between regions, a crate above this one, only through [`Home`].
@@ -51,6 +52,7 @@ pub mod remote;
 mod replica_stats;
 mod routing;
 mod serve_calls;
+pub mod settle;
 mod shard_requests;
 pub mod shared;
 mod start_offsets;

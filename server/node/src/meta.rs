@@ -13,14 +13,15 @@ use crate::{
 };
 use millpond_log::DiskUse;
 use millpond_metadata::catalog::{
-    AccountChange, CatalogError, CollectionChange, LogDirId, META_GROUP, Node, NodeState, Plan,
-    Replica, Topic, regions::Vote,
+    AccountChange, BackupChange, CatalogError, CollectionChange, LogDirId, META_GROUP, Node,
+    NodeState, Plan, Rename, Replica, Topic, regions::Vote,
 };
 use millpond_partition::{
     CAPACITY_WAIT, Partition,
     failure::{internal, not_owner},
 };
 use millpond_runtime::{CoreId, GroupId, Term, rt::timeout};
+use millpond_shard::CommitTime;
 use millpond_wire::messages::{
     AlterAcls, AlterQuota, AlterTopic, AlterUser, Code, CreateTopic, DeleteTopic, Failure,
     RebalanceReply,
@@ -71,6 +72,8 @@ pub enum Change {
     Heal,
     /// Spread replicas and leaders evenly; `true` for a dry run.
     Rebalance(bool),
+    /// Change the backup or a restore.
+    Backup(Box<BackupChange>),
     /// Raise the cluster version.
     FinalizeUpgrade,
 }
@@ -95,6 +98,21 @@ impl Core {
     }
 
     async fn change_here(self: &Rc<Self>, change: Change) -> Result<Changed, Failure> {
+        let is_dropped =
+            |id: &u64| self.catalog.borrow().topic_by_id(*id).is_some_and(Topic::is_dropped);
+        match &change {
+            Change::Delete(_) => self.backup.await_cut(&self.rt).await,
+            Change::Collection(CollectionChange::Purge(ids)) if ids.iter().any(is_dropped) => {
+                self.backup.await_cut(&self.rt).await;
+            }
+            // A restore must not find a collection gone before its last change.
+            Change::Collection(
+                CollectionChange::Drop { time, .. }
+                | CollectionChange::Replace { time, .. }
+                | CollectionChange::Rename(Rename { time, .. }),
+            ) => self.observe_cluster_time(CommitTime(*time)),
+            _ => {}
+        }
         let _guard = self.meta_log.lock().await;
         let term = self.ensure_meta_leader().await?;
         let mut done = Changed::default();
@@ -181,6 +199,9 @@ impl Core {
                 }
                 catalog.plan_collection(c, self.config.topics.replication.unwrap_or(0), log_dirs)
             }
+            Change::Backup(c) => {
+                catalog.plan_backup(c, self.config.topics.replication.unwrap_or(0), log_dirs)
+            }
             Change::Quota(c) => catalog.plan_quota(c),
             Change::User(c) => catalog.plan_user(c),
             Change::Account(c) => catalog.plan_account(c),
@@ -245,7 +266,7 @@ impl Core {
             // Another leader may have changed the catalog since the plan was made.
             return Err(not_owner(None));
         }
-        let mut pending = append_records(&self.rt, &meta, &plan.records, disk)?;
+        let mut pending = append_records(self.cluster_time().ms(), &meta, &plan.records, disk)?;
         pending.wait_durable(&meta.log).await?;
         Ok(self
             .meta_log

@@ -20,6 +20,7 @@ pub use attempts::Attempts;
 use crate::core::{
     Core,
     append_queues::{Appended, Checked, ForwardedAppend},
+    backup::Arrival,
     mesh::Call,
 };
 use bytes::BytesMut;
@@ -211,6 +212,13 @@ impl Core {
             appended.map_err(|error| self.catalog.with_leader_address(error, partition.group))?;
         if !pending.result().duplicate {
             self.counters.borrow_mut().count_batch(header.count.into());
+            if self.backup.is_on() {
+                let (group, offset, ms) =
+                    (partition.group, pending.result().base_offset, self.cluster_ms());
+                if partition.arrival_ms.replace(ms) != ms {
+                    self.backup.note_arrival(Arrival { group, offset, ms });
+                }
+            }
         }
         if !synced {
             partition.note_acknowledged();

@@ -186,8 +186,9 @@ impl Cluster for Core {
         self: Rc<Self>,
         group: String,
         position: Position,
+        commit_ms: i64,
     ) -> LocalBoxFuture<'static, Result<(), Failure>> {
-        Box::pin(async move { Self::advance_offset(&self, group, position).await })
+        Box::pin(async move { self.advance_offsets(group, vec![position], commit_ms).await })
     }
 }
 

@@ -88,13 +88,10 @@ impl Core {
 
     /// Sends a group's log start offset to its followers. Succeeds if a majority of the replicas
     /// has applied it.
-    pub(crate) async fn replicate_start_offset(
-        self: &Rc<Self>,
-        group: GroupId,
-    ) -> Result<(), NodeError> {
+    pub async fn replicate_start_offset(self: &Rc<Self>, group: GroupId) -> Result<(), NodeError> {
         let Some((driver, wanted)) = self.replica_assignment(group) else { return Ok(()) };
         let partition = self.partition(group).ok_or(NodeError::NoLeader)?;
-        let (term, start) = (partition.serves()?, partition.state()?.start_offset);
+        let (term, start) = (partition.leads()?, partition.state()?.start_offset);
         let mut trimmed = 1;
         for replica in wanted
             .now

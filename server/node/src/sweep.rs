@@ -3,6 +3,7 @@
 //! and finds the overdue ones.
 
 use crate::core::Core;
+use millpond_metadata::catalog::Hold;
 use millpond_query::index::Index;
 use millpond_runtime::{GroupId, Rt, SchedulingClass};
 use millpond_shard::{
@@ -75,7 +76,8 @@ impl Core {
         let listed = execute(Operation::Indexes(IndexCommand::List), EXPIRE_MS_MAX).await?;
         let Response::Indexes(list) = listed else { return Ok(()) };
         let mut statements = Vec::new();
-        for status in list.indexes.iter().filter(|status| status.is_ready) {
+        let expires = self.partition(group).is_some_and(|it| it.hold.get() == Hold::None);
+        for status in list.indexes.iter().filter(|status| status.is_ready && expires) {
             let index = Index::parse(&status.spec, None).map_err(ErrorKind::from)?;
             let collation = index.option("collation").and_then(|spec| spec.as_document());
             let collation = collation.map(|spec| spec.to_document());

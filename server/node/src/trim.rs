@@ -1,11 +1,14 @@
 //! Deletes the oldest records of a partition on request.
 
-use crate::core::Core;
+use crate::core::{Core, backup::DELETION_WAIT};
 use millpond_log::LogError;
 use millpond_partition::{NodeError, VISIBLE_WAIT};
 use millpond_runtime::{Offset, Rt};
 use millpond_wire::messages::{Code, DeleteRecords, DeleteRecordsReply, Failure, Kind};
-use std::rc::Rc;
+use std::{rc::Rc, time::Duration};
+
+/// Interval between checks whether the backup has saved the records.
+const PIN_POLL: Duration = Duration::from_millis(100);
 
 impl Core {
     /// Deletes the records before an offset, forwarding the request if another node leads the
@@ -54,6 +57,13 @@ impl Core {
                 partition
                     .wait_visible(end.min(before), core.rt.mono() + VISIBLE_WAIT.as_nanos() as u64)
                     .await;
+            }
+            // The backup saves the records first, unless it has stalled.
+            let until = core.rt.mono() + DELETION_WAIT.as_nanos() as u64;
+            let end = before.min(partition.state()?.high_watermark);
+            while partition.log.is_pinned_before(group, end) && core.rt.mono() < until {
+                partition.serves()?;
+                core.rt.sleep(PIN_POLL).await;
             }
             let start = partition.delete_before(before).await?;
             core.replicate_start_offset(group).await?;

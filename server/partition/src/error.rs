@@ -69,6 +69,9 @@ pub enum NodeError {
     /// The leader has not applied the entries of earlier terms yet.
     #[error("this replica was just elected leader and is still catching up on acknowledged writes")]
     LeaderNotReady,
+    /// A restore has not completed the topic yet.
+    #[error("the topic or collection is being restored")]
+    Restoring,
     /// No quorum confirmed the leadership.
     #[error("could not confirm that this node is still the leader")]
     LeadershipUnconfirmed,
@@ -188,6 +191,7 @@ impl NodeError {
             Self::InternalTopicTrim { .. } => "do not modify internal topics",
             Self::CollectionTopicWrite { .. } => "change its documents with a MongoDB driver",
             Self::CatchingUp => "retry, or use another node",
+            Self::Restoring => "wait for the restore: see `millpond restore status`",
             Self::NotLeader { .. } => "refresh the metadata and retry on the leader",
             Self::NoLeader | Self::ReplicaStarting | Self::ReplicaOffline { .. } => {
                 "retry; if this persists, start the nodes that are down: a majority must run (see \
@@ -230,7 +234,7 @@ impl NodeError {
             | Self::LeadershipUnconfirmed
             | Self::TransactionEnded
             | Self::ReplicaBusy => 20,
-            Self::Stopped(_) => 500,
+            Self::Stopped(_) | Self::Restoring => 500,
             Self::Log(LogError::Replica { .. }) => 20,
             Self::Log(LogError::Full { .. } | LogError::Damaged { .. }) => 50,
             Self::Log(LogError::Stopped { .. }) => 500,

@@ -18,9 +18,10 @@ pub fn code_of(error: &NodeError) -> Code {
         | NodeError::InternalTopicTrim { .. }
         | NodeError::CollectionTopicWrite { .. }
         | NodeError::InvalidLookupTime { .. } => Code::InvalidArgument,
-        NodeError::CatchingUp | NodeError::LeaderNotReady | NodeError::LeadershipUnconfirmed => {
-            Code::Unavailable
-        }
+        NodeError::CatchingUp
+        | NodeError::Restoring
+        | NodeError::LeaderNotReady
+        | NodeError::LeadershipUnconfirmed => Code::Unavailable,
         NodeError::NotLeader { .. }
         | NodeError::NoLeader
         | NodeError::ReplicaStarting

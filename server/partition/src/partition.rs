@@ -6,8 +6,7 @@ mod published;
 pub mod regional;
 mod transactions;
 
-pub use append::check_length;
-pub use append::{Pending, Produced};
+pub use append::{Pending, Produced, check_length, empty_batch};
 pub use lookup::{EpochEnd, FoundOffset, OffsetTarget};
 
 use crate::error::NodeError;
@@ -15,7 +14,7 @@ use millpond_batch::Header;
 use millpond_log::{
     Aborted, GroupState, Log, LogError, ReadLimits, ReadOut, UNREPLICATED_TERM, epoch_of,
 };
-use millpond_metadata::catalog::{Replica, TopicSettings};
+use millpond_metadata::catalog::{Hold, Replica, TopicSettings};
 use millpond_raft::Driver;
 use millpond_runtime::{GroupId, Nanos, NodeId, Offset, Rt, Runtime, Term, rt::timeout};
 use regional::Regional;
@@ -51,6 +50,10 @@ pub struct Partition {
     /// Raft driver, used if the partition is replicated.
     driver: Driver,
     replica: Cell<bool>,
+    /// How far a restore keeps it from being used.
+    pub hold: Cell<Hold>,
+    /// The time of the last arrival that the backup knows, in milliseconds since 1970.
+    pub arrival_ms: Cell<i64>,
     message_bytes_max: Cell<usize>,
     append_time: Cell<bool>,
     /// End offset of the records acknowledged with `acks=1`; may exceed the high watermark.
@@ -74,6 +77,8 @@ impl Partition {
             regional: Regional::default(),
             driver,
             replica: Cell::new(false),
+            hold: Cell::default(),
+            arrival_ms: Cell::new(0),
             message_bytes_max: Cell::new(0),
             append_time: Cell::new(false),
             acknowledged: Cell::new(Offset(0)),
@@ -106,8 +111,18 @@ impl Partition {
     }
 
     /// Returns the term in which this node serves as leader, or 0 if the partition is unreplicated.
-    /// Fails if this node is not a ready leader.
+    /// Fails if this node is not a ready leader, or a restore has locked the partition.
     pub fn serves(&self) -> Result<Term, NodeError> {
+        let term = self.leads()?;
+        self.check_unlocked().map(|()| term)
+    }
+
+    fn check_unlocked(&self) -> Result<(), NodeError> {
+        if self.hold.get() == Hold::Locked { Err(NodeError::Restoring) } else { Ok(()) }
+    }
+
+    /// As [`Partition::serves`], but also for a partition that is being restored.
+    pub fn leads(&self) -> Result<Term, NodeError> {
         match self.driver.status(self.group) {
             Some(status) if status.serves => Ok(status.term),
             Some(status) if status.leads => Err(NodeError::LeaderNotReady),
@@ -145,7 +160,7 @@ impl Partition {
     }
 
     /// Returns the latest known term; `None` if the local replica is not running.
-    fn term(&self) -> Option<Term> {
+    pub fn term(&self) -> Option<Term> {
         match self.driver.status(self.group) {
             Some(status) => Some(status.term),
             None => (!self.is_replica()).then_some(UNREPLICATED_TERM),
@@ -172,7 +187,7 @@ impl Partition {
             if self.state()?.high_watermark >= end {
                 return Ok(());
             }
-            self.serves()?;
+            self.leads()?;
             futures_lite::future::or(waiter.notified(), self.driver.rt().sleep(DURABLE_POLL)).await;
         }
     }
@@ -296,6 +311,7 @@ impl Partition {
         any_replica: bool,
         committed: bool,
     ) -> Result<ReadOut, NodeError> {
+        self.check_unlocked()?;
         let leads = self.serves();
         let mut state = self.state()?;
         let (asked, (from, limit)) = (from, self.skip_gap(from));

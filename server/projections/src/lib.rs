@@ -22,7 +22,7 @@ mod worker;
 
 pub use definition::Definition;
 pub use manage::ProjectionChange;
-pub use version::PROGRESS as PROJECTION_PROGRESS;
+pub use version::{PROGRESS as PROJECTION_PROGRESS, restored_options};
 pub use worker::start;
 
 use millpond_node::Core;

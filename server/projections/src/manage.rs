@@ -8,7 +8,7 @@ use crate::{
         split_name,
     },
 };
-use millpond_bson::{Document, DocumentBuilder, ValueRef, doc};
+use millpond_bson::{Document, ValueRef, doc};
 use millpond_metadata::catalog::{Collection, Namespace, OPTIONS_BYTES_MAX, names::NAME_BYTES_MAX};
 use millpond_node::meta::Change;
 use millpond_query::{Code, Pipeline};
@@ -313,18 +313,8 @@ impl Projections<'_> {
                 }
                 _ => controls.is_paused = change == ProjectionChange::Pause,
             }
-            let (collection, mut options) = (&version.target.collection, DocumentBuilder::new());
-            options.extend(options_of(collection).iter().filter(|(name, _)| *name != OPTION));
-            options.append(
-                OPTION,
-                option_of(
-                    (&collection.namespace, collection.uuid),
-                    &version.definition.spec,
-                    version.source_id,
-                    controls,
-                ),
-            );
-            self.replace_options(&version.target, &options.finish()).await?;
+            let options = version.options_with(version.source_id, controls);
+            self.replace_options(&version.target, &options).await?;
         }
         Ok(newest.number)
     }

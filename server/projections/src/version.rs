@@ -1,7 +1,8 @@
 //! A version of a projection as the catalog holds it, and its progress in each partition.
 
 use crate::{Projections, definition::Definition};
-use millpond_bson::{Document, Value, ValueRef, doc};
+use bytes::Bytes;
+use millpond_bson::{Document, DocumentBuilder, Value, ValueRef, doc};
 use millpond_metadata::catalog::{Catalog, Namespace, Topic};
 use millpond_router::{PROJECTION_OPTION as OPTION, Result, Target, options_of};
 use millpond_runtime::Offset;
@@ -20,6 +21,8 @@ pub(crate) struct Controls {
     /// The records of the quarantine topic with this id are processed again, up to `retry_end`.
     pub(crate) retry_topic_id: u64,
     pub(crate) retry_end: u64,
+    /// The offset at which the source continued after a restore. No record is missing before it.
+    pub(crate) restored_end: u64,
 }
 
 /// One version of a projection.
@@ -72,10 +75,34 @@ pub(crate) fn option_of(
         "paused": controls.is_paused,
         "retryTopicId": controls.retry_topic_id as i64,
         "retryEnd": controls.retry_end as i64,
+        "restoredEnd": controls.restored_end as i64,
     }
 }
 
+/// Returns the options of a restored collection that holds a version of a projection; `None` for
+/// any other topic. `new_source` maps the id of the source to its new one, and to the offset at
+/// which the source continues.
+pub fn restored_options(
+    topic: &Topic,
+    new_source: impl FnOnce(u64) -> Option<(u64, u64)>,
+) -> Option<Bytes> {
+    let version = Version::of_topic(topic)?;
+    let (source_id, restored_end) = new_source(version.source_id).unwrap_or_default();
+    // The progress of a retry is kept under the id that the quarantine topic had.
+    let controls = Controls { retry_topic_id: 0, retry_end: 0, restored_end, ..version.controls };
+    Some(version.options_with(source_id, controls).into_bytes())
+}
+
 impl Version {
+    /// Returns the options of its collection with another source id and other controls.
+    pub(crate) fn options_with(&self, source_id: u64, controls: Controls) -> Document {
+        let (collection, mut options) = (&self.target.collection, DocumentBuilder::new());
+        options.extend(options_of(collection).iter().filter(|(name, _)| *name != OPTION));
+        let identity = (&collection.namespace, collection.uuid);
+        options.append(OPTION, option_of(identity, &self.definition.spec, source_id, controls));
+        options.finish()
+    }
+
     /// Returns the version that a topic holds, if any.
     pub(crate) fn of_topic(topic: &Topic) -> Option<Self> {
         Self::of(Target::of(topic)?)
@@ -99,6 +126,7 @@ impl Version {
                 is_paused,
                 retry_topic_id: number_at("retryTopicId")?,
                 retry_end: number_at("retryEnd")?,
+                restored_end: number_at("restoredEnd").unwrap_or(0),
             },
             target,
         })

@@ -77,7 +77,8 @@ pub fn start(core: &Rc<Core>) {
             };
             if known.replace(core.catalog.version()) != Some(core.catalog.version()) {
                 let catalog = core.catalog.borrow();
-                versions = catalog.topics().filter_map(Version::of_topic).map(Arc::new).collect();
+                let topics = catalog.topics().filter(|topic| topic.restored_by == 0);
+                versions = topics.filter_map(Version::of_topic).map(Arc::new).collect();
             }
             for version in versions.iter().filter(|version| !version.controls.is_paused) {
                 start_workers(&core, &workers, version);
@@ -264,6 +265,7 @@ impl Worker {
     /// Reads and decodes the next records.
     async fn read(&self, before: &Progress, end: Offset) -> Result<Inputs> {
         let (partition, mut progress) = (&self.partition, before.clone());
+        progress.first_end = before.first_end.max(Offset(self.version.controls.restored_end));
         progress.next = before.next.max(partition.state().map_err(unavailable)?.start_offset);
         progress.missed += progress.next.0 - before.next.0;
         let read =

@@ -9,10 +9,10 @@ use crate::{
 };
 use bytes::{Bytes, BytesMut};
 use futures_lite::future::zip;
-use millpond_batch::{Builder, Compression, Header, check, strip_producer};
+use millpond_batch::{Header, check, strip_producer};
 use millpond_log::DiskUse;
 use millpond_metadata::catalog::regions::{Mode, RegionId};
-use millpond_partition::CAPACITY_WAIT;
+use millpond_partition::{CAPACITY_WAIT, empty_batch};
 use millpond_runtime::{Offset, Rt};
 
 impl Worker {
@@ -97,7 +97,7 @@ impl Worker {
                 }
                 None => None,
                 Some(0) => batch.take(),
-                Some(missing) => Some(empty_batch(missing)?),
+                Some(missing) => Some(empty_batch(missing)),
             };
             let Some(next) = next else { return Ok(()) };
             self.append_copy(next)?;
@@ -119,11 +119,4 @@ impl Worker {
         partition.append_unchanged(batch, header, now_ms, DiskUse::Normal)?;
         Ok(())
     }
-}
-
-/// Returns a batch without records that takes this many offsets, or as many as a batch can.
-fn empty_batch(offsets: u64) -> Result<BytesMut> {
-    let mut batch = Builder::new(Compression::None, 0);
-    batch.skip_offsets(offsets.min(i32::MAX as u64) as u32);
-    batch.build(None).map_err(unavailable)
 }

@@ -103,7 +103,8 @@ impl From<Failure> for DocumentError {
             NativeCode::UnknownTopic => Code::NAMESPACE_NOT_FOUND,
             _ => Code::OPERATION_FAILED,
         };
-        Self::failed(code, format!("{}: {}", failure.message, failure.advice))
+        let separator = if failure.advice.is_empty() { "" } else { ": " };
+        Self::failed(code, [&failure.message, separator, &failure.advice].concat())
     }
 }
 

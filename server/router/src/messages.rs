@@ -12,7 +12,7 @@ use millpond_metadata::catalog::{
 };
 use millpond_runtime::Nanos;
 use millpond_shard::{
-    Malformed, Operation, Request, ShardId, TransactionId,
+    CommitTime, Malformed, Operation, Request, ShardId, TransactionId,
     proto::{Decoded, Proto, Raw},
     proto_enums, proto_newtypes, proto_structs,
     transaction::{Command, GroupOffset},
@@ -84,8 +84,9 @@ pub(crate) enum Control {
     IsAlive(TransactionId),
     /// Returns whether a group's offset is not beyond this one, at its coordinator.
     CheckOffset { first: GroupOffset, user: String },
-    /// Raises a group's offset to this one, at its coordinator.
-    AdvanceOffset(GroupOffset),
+    /// Raises a group's offset to this one, at its coordinator, as of a commit time.
+    /// Earlier releases send none.
+    AdvanceOffset(GroupOffset, Option<CommitTime>),
     /// Returns whether the node is certain that it has returned no record of a recreated topic.
     IsUnread(String),
 }
@@ -99,7 +100,7 @@ proto_enums! {
     Control {
         1 => Change(1: change), 2 => CatchUp, 3 => KillCursor(1: id, 2: user),
         4 => KillSessions { 1: users, 2: sessions }, 16 => Account(1: change), 17 => IsAlive(1: id),
-        18 => CheckOffset { 1: first, 2: user }, 19 => AdvanceOffset(1: next),
+        18 => CheckOffset { 1: first, 2: user }, 19 => AdvanceOffset(1: next, 2: time),
         40 => IsUnread(1: topic),
     }
     DocumentError {

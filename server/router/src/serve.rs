@@ -85,9 +85,11 @@ impl Documents<'_> {
             Control::CheckOffset { first, user } => {
                 self.transactions().check_offset(first, user).await
             }
-            Control::AdvanceOffset(next) => {
-                self.transactions().advance_offset(next).await.map(|()| true)
-            }
+            Control::AdvanceOffset(next, time) => self
+                .transactions()
+                .advance_offset(next, time.unwrap_or_default())
+                .await
+                .map(|()| true),
             Control::IsUnread(topic) => self.transactions().is_unread_here(topic).await,
             Control::CatchUp => self.metadata().catch_up().await.map(|()| true),
             Control::KillCursor(id, user) => self.queries().kill_on_this_node(id, user).await,

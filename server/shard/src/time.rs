@@ -80,6 +80,8 @@ impl fmt::Display for CommitTime {
 #[derive(Debug, Default)]
 pub struct HybridClock {
     latest: Cell<CommitTime>,
+    /// The earliest time that it has shown since [`HybridClock::watch`].
+    earliest: Cell<CommitTime>,
 }
 
 impl HybridClock {
@@ -87,7 +89,20 @@ impl HybridClock {
     #[must_use]
     pub fn now(&self, physical_ms: i64) -> CommitTime {
         let (latest, physical) = (self.latest.get(), CommitTime::from_ms(physical_ms));
-        if is_plausible(latest, physical) { latest.max(physical) } else { physical }
+        let now = if is_plausible(latest, physical) { latest.max(physical) } else { physical };
+        self.earliest.set(self.earliest.get().min(now));
+        now
+    }
+
+    /// Begins to watch for the clock being set back.
+    pub fn watch(&self) {
+        self.earliest.set(CommitTime::END);
+    }
+
+    /// Whether the clock has shown only times after `time` since [`HybridClock::watch`].
+    #[must_use]
+    pub fn has_stayed_after(&self, time: CommitTime) -> bool {
+        self.earliest.get() > time
     }
 
     /// Advances the clock to `time`. Returns false, without effect, if that is too far ahead.

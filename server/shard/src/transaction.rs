@@ -190,22 +190,22 @@ impl Events {
     #[must_use]
     pub fn batch(&self, time: CommitTime) -> Bytes {
         let Publisher { id, epoch } = self.publisher;
-        self.build(time, Some(Producer { id, epoch: epoch as i16, base_sequence: 0 })).freeze()
+        self.build(time, Producer { id, epoch: epoch as i16, base_sequence: 0 }).freeze()
     }
 
     /// Returns the batch without its publisher, for an append that is never repeated.
     #[must_use]
     pub fn plain_batch(&self, time: CommitTime) -> BytesMut {
-        self.build(time, None)
+        self.build(time, Producer::LOCAL_PUBLISHER)
     }
 
-    fn build(&self, time: CommitTime, producer: Option<Producer>) -> BytesMut {
+    fn build(&self, time: CommitTime, producer: Producer) -> BytesMut {
         let bytes = self.records.iter().map(Event::bytes_max).sum();
         let mut batch = Builder::new(Compression::None, bytes);
         for Event { key, value, headers } in &self.records {
             batch.append(time.ms(), key.as_deref(), value.as_deref(), headers);
         }
-        batch.build(producer).expect("the batch is not compressed")
+        batch.build(Some(producer)).expect("the batch is not compressed")
     }
 }
 

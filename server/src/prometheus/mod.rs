@@ -1,5 +1,6 @@
 //! Snapshots as OpenMetrics text.
 
+mod backup;
 mod cluster;
 mod documents;
 mod regions;
@@ -69,6 +70,7 @@ impl Collector for Cores {
         self.replicas(e)?;
         self.peers(e)?;
         self.regions(e)?;
+        self.backup(e)?;
         self.led(e)
     }
 }

@@ -50,6 +50,7 @@ fn transactions_cannot_be_ended_in_internal_topics() {
         .map(|topic| TopicPartitions { topic: topic.into(), partitions: vec![0] })
         .into();
     let end = EndTransaction {
+        commit_ms: 0,
         producer_id: 1,
         number: 1,
         commit: true,

@@ -25,7 +25,7 @@ const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/relea
 /// The arguments of `serve` for the two releases.
 const OLD: &[&str] = &["--simulate-previous-release"];
 const NEW: &[&str] = &[];
-const REFUSAL: &str = "the cluster version is 2, but the release of this node knows only";
+const REFUSAL: &str = "the cluster version is 3, but the release of this node knows only";
 
 /// Returns the first commands below a heading of the guide.
 fn commands(heading: &str) -> &'static str {
@@ -126,7 +126,7 @@ fn cluster_goes_up_and_back_under_writes_until_it_is_finalized() {
     (0..3).for_each(|index| cluster.restart(index, NEW));
     cluster.expect("ready", 1);
     assert!(GUIDE.contains(&cluster.run(commands("## Finalize")).ok().out));
-    cluster.expect("complete", 2);
+    cluster.expect("complete", 3);
     assert!(!cluster.writes_old_format("after"));
 
     let mut joining = Node::new();
@@ -160,7 +160,7 @@ fn single_node_goes_back_only_until_it_is_finalized() {
     let before = fs::read(&identity).unwrap();
     let finalize = || at(&["cluster", "upgrade", "finalize", "--json"]).ok().json();
     let result =
-        |changed: bool| -> [Value; 1] { [json!({ "cluster_version": 2, "changed": changed })] };
+        |changed: bool| -> [Value; 1] { [json!({ "cluster_version": 3, "changed": changed })] };
     assert_eq!(finalize(), result(true));
     assert_eq!(finalize(), result(false));
     node.kill();

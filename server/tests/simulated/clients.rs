@@ -5,7 +5,7 @@ use crate::{
     history::{GROUPS, History, SHARED, TOPIC},
     kafka::{Delivery, KafkaProducer},
     members::{MEMBERS, Member},
-    rpc::{Connection, RequestError},
+    rpc::{Connection, RequestError, call},
 };
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, DecompressLimits, Header, Producer};
@@ -26,6 +26,20 @@ use std::{
 
 /// Retriable error codes.
 const RETRIABLE: [Code; 4] = [Code::NotOwner, Code::Unavailable, Code::MaybeDone, Code::Overloaded];
+
+/// Sends a record to the first partition of a topic, once. Returns its offset if it is acknowledged.
+pub(crate) async fn append_once(
+    rt: &Runtime,
+    at: SocketAddr,
+    topic: &str,
+    value: u64,
+) -> Option<u64> {
+    let batch = batch(value, None);
+    let batches = vec![ProduceBatch { topic: topic.into(), partition: 0, len: batch.len() as u32 }];
+    let (ProduceReply { mut results, .. }, _) =
+        call(rt, at, Kind::Produce, &Produce { batches, acks: 0 }, &batch).await.ok()?;
+    results.pop().filter(|it| it.failure.is_none()).map(|it| it.base_offset)
+}
 
 /// A simulated client with its current target node.
 pub(crate) struct Client {

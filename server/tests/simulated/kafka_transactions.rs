@@ -12,7 +12,7 @@ use crate::{
     Outcome,
     history::{History, TOPIC},
     kafka::Connection,
-    nodes::{CLIENTS, Nodes},
+    nodes::{CLIENTS, Nodes, RunningCores},
     run_seeds,
     schedule::{Fault, Schedule},
     wait::Wait,
@@ -21,13 +21,15 @@ use bytes::Bytes;
 use kafka_protocol::{
     ResponseError,
     messages::{
-        AddPartitionsToTxnRequest, EndTxnRequest, FetchRequest, FindCoordinatorRequest,
-        InitProducerIdRequest, MetadataRequest, ProduceRequest, TopicName, TransactionalId,
+        AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, FetchRequest,
+        FindCoordinatorRequest, GroupId, InitProducerIdRequest, MetadataRequest, ProduceRequest,
+        TopicName, TransactionalId, TxnOffsetCommitRequest,
         add_partitions_to_txn_request::AddPartitionsToTxnTopic,
         fetch_request::{FetchPartition, FetchTopic},
         fetch_response::PartitionData,
         metadata_request::MetadataRequestTopic,
         produce_request::{PartitionProduceData, TopicProduceData},
+        txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic},
     },
     protocol::{Request, StrBytes},
 };
@@ -55,7 +57,8 @@ const REQUIRED_MARKS: &[&str] = &[
     "transactions committed",
     "transactions interrupted",
 ];
-const IDS: [&str; 2] = ["first", "second"];
+/// The transactional ids. Each also names the group whose offset is the last value that it wrote.
+pub(crate) const IDS: [&str; 2] = ["first", "second"];
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const TRANSACTION_TIMEOUT_MS: i32 = 5_000;
 /// How often a request that was refused with a retriable error is sent.
@@ -63,18 +66,26 @@ const ATTEMPTS: usize = 5;
 
 /// What the clients have observed.
 #[derive(Default)]
-struct Ledger {
-    /// The values whose commit was requested, and whether it was acknowledged.
-    commits: BTreeMap<u64, bool>,
+pub(crate) struct Ledger {
+    /// The values whose commit was requested.
+    pub(crate) commits: BTreeMap<u64, Commit>,
     /// The values that the consumer of each partition has read.
-    consumed: BTreeMap<i32, Vec<u64>>,
+    pub(crate) consumed: BTreeMap<i32, Vec<u64>>,
     /// The partitions whose consumer has reached their end after the producers stopped.
-    finished: BTreeSet<i32>,
+    pub(crate) finished: BTreeSet<i32>,
+}
+
+/// A request to commit, with the times of the cluster.
+pub(crate) struct Commit {
+    pub(crate) id: String,
+    pub(crate) requested_ms: i64,
+    pub(crate) acknowledged_ms: Option<i64>,
 }
 
 struct Client {
     rt: Runtime,
     history: Rc<History>,
+    cores: Rc<RunningCores>,
     ledger: Rc<RefCell<Ledger>>,
     partitions: i32,
 }
@@ -179,6 +190,7 @@ impl Client {
                 self.retry(async || self.append(id, producer, partition, value).await).await?;
                 self.pause(100).await;
             }
+            self.commit_offset(id, producer, value).await?;
             let end = EndTxnRequest::default()
                 .with_transactional_id(id.clone())
                 .with_producer_id(producer_id)
@@ -210,16 +222,51 @@ impl Client {
         Some(response.responses[0].partition_responses[0].error_code)
     }
 
+    /// Adds an offset to the transaction. The group of an id has the same coordinator as the id.
+    async fn commit_offset(
+        &self,
+        id: &TransactionalId,
+        producer: Producer,
+        value: u64,
+    ) -> Option<()> {
+        let (group, Producer { id: producer_id, epoch, .. }) = (GroupId(id.0.clone()), producer);
+        let add = AddOffsetsToTxnRequest::default()
+            .with_transactional_id(id.clone())
+            .with_producer_id(producer_id.into())
+            .with_producer_epoch(epoch)
+            .with_group_id(group.clone());
+        self.retry(async || Some(self.call(self.coordinator(id).await?, &add).await?.error_code))
+            .await?;
+        let offset = TxnOffsetCommitRequestPartition::default().with_committed_offset(value as i64);
+        let offsets =
+            TxnOffsetCommitRequestTopic::default().with_name(topic()).with_partitions(vec![offset]);
+        let commit = TxnOffsetCommitRequest::default()
+            .with_transactional_id(id.clone())
+            .with_producer_id(producer_id.into())
+            .with_producer_epoch(epoch)
+            .with_group_id(group)
+            .with_topics(vec![offsets]);
+        let send = async || {
+            Some(
+                self.call(self.coordinator(id).await?, &commit).await?.topics[0].partitions[0]
+                    .error_code,
+            )
+        };
+        self.retry(send).await
+    }
+
     async fn end(&self, request: EndTxnRequest, value: u64) -> Option<()> {
+        let (id, requested_ms) = (&request.transactional_id, self.cores.now_ms());
         if request.committed {
-            self.ledger.borrow_mut().commits.insert(value, false);
+            let commit = Commit { id: id.to_string(), requested_ms, acknowledged_ms: None };
+            self.ledger.borrow_mut().commits.insert(value, commit);
         }
-        let id = &request.transactional_id;
         let end = async || Some(self.call(self.coordinator(id).await?, &request).await?.error_code);
         let result = self.retry(end).await;
         self.history.mark(match (request.committed, result) {
             (true, Some(())) => {
-                self.ledger.borrow_mut().commits.insert(value, true);
+                self.ledger.borrow_mut().commits.get_mut(&value).unwrap().acknowledged_ms =
+                    Some(self.cores.now_ms());
                 "transactions committed"
             }
             (true, None) => "commits with an unknown outcome",
@@ -281,13 +328,13 @@ impl Client {
     }
 }
 
-fn run(seed: u64) -> Outcome {
-    let schedule = Schedule { partitions: 3, ..Schedule::generate(seed) };
-    let (nodes, ledger) = (Nodes::bootstrap(&schedule), Rc::<RefCell<Ledger>>::default());
-    let partitions = schedule.partitions as i32;
+/// Starts the producers and the consumers of a topic with so many partitions.
+pub(crate) fn start_clients(nodes: &Nodes, partitions: i32) -> Rc<RefCell<Ledger>> {
+    let ledger = Rc::<RefCell<Ledger>>::default();
     let client = || {
         let (history, ledger) = (Rc::clone(&nodes.history), Rc::clone(&ledger));
-        move |rt| Client { rt, history, ledger, partitions }
+        let cores = Rc::clone(&nodes.cores);
+        move |rt| Client { rt, history, cores, ledger, partitions }
     };
     for (id, client) in IDS.into_iter().chain(IDS).map(|id| (id, client())) {
         nodes.sim.node(CLIENTS).start(CoreId(0), move |rt| client(rt).produce(id));
@@ -295,6 +342,13 @@ fn run(seed: u64) -> Outcome {
     for (partition, client) in (0..partitions).map(|partition| (partition, client())) {
         nodes.sim.node(CLIENTS).start(CoreId(0), move |rt| client(rt).consume(partition));
     }
+    ledger
+}
+
+fn run(seed: u64) -> Outcome {
+    let schedule = Schedule { partitions: 3, ..Schedule::generate(seed) };
+    let (nodes, partitions) = (Nodes::bootstrap(&schedule), schedule.partitions as i32);
+    let ledger = start_clients(&nodes, partitions);
     nodes.sim.set_faults(FaultPlan::survivable());
     let mut rng = ScheduleRng::new(seed);
     for (wait, fault) in &schedule.steps {
@@ -305,7 +359,7 @@ fn run(seed: u64) -> Outcome {
         }
     }
     nodes.stop_faults();
-    let committed = || ledger.borrow().commits.values().filter(|is_known| **is_known).count();
+    let committed = || ledger.borrow().commits.values().filter_map(|it| it.acknowledged_ms).count();
     let before = committed();
     nodes.until("transactions commit again", || committed() > before + 10);
     nodes.history.stopping.set(true);
@@ -320,7 +374,7 @@ fn check(Ledger { commits, consumed, .. }: &Ledger) {
         assert_eq!(BTreeSet::from_iter(values), first, "the values of partition {partition}");
         assert_eq!(values.len(), first.len(), "partition {partition} has a value twice");
     }
-    for (value, _) in commits.iter().filter(|(_, is_acknowledged)| **is_acknowledged) {
+    for (value, _) in commits.iter().filter(|(_, it)| it.acknowledged_ms.is_some()) {
         assert!(first.contains(value), "the committed value {value} is lost");
     }
 }

@@ -18,6 +18,7 @@
 //!
 //! - [`schedule`]: the fault schedule
 //! - [`nodes`]: the nodes and fault injection
+//! - [`bucket`]: the storage of backups
 //! - [`rpc`]: requests to a node
 //! - [`wait`]: waiting for a state
 //! - [`clients`]: client workloads
@@ -39,6 +40,7 @@
 //! - [`regions`]: replication between clusters
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
+mod bucket;
 mod check;
 mod clients;
 mod clocks;

@@ -61,6 +61,11 @@ impl RunningCores {
             .filter_map(|((node, _), c)| Some((*node, Rc::clone(&c.upgrade()?.core))))
             .collect()
     }
+
+    /// Returns the time of the core whose clock is furthest ahead; 0 if none is running.
+    pub(crate) fn now_ms(&self) -> i64 {
+        self.all().iter().filter_map(|(_, core)| core.clock.cluster_ms()).max().unwrap_or(0)
+    }
 }
 
 pub(crate) struct Nodes {
@@ -139,6 +144,7 @@ impl Nodes {
                 calls,
                 mesh: senders.clone(),
                 busy: |_| 0,
+                objects: Arc::new(crate::bucket::open),
             };
             let cores = Rc::clone(&self.cores);
             self.sim.node(node).start(CoreId(core as u16), |rt| async move {

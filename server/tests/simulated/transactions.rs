@@ -17,8 +17,10 @@
 //! - [`clients`]: the workload
 //! - [`history`]: what the clients saw, and its check
 //! - [`receipts`]: a collection that is dropped, renamed and replaced meanwhile
+//! - [`backups`]: restores of the bank to any time
 //! - [`rounds`]: the duration and the syncs of a commit, without faults
 
+mod backups;
 mod clients;
 mod cluster;
 mod history;

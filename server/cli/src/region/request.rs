@@ -1,23 +1,16 @@
 //! Sends the commands on regions. Each can be repeated, so transient failures are retried.
 
-use crate::{
-    documents::metadata::to_json,
-    fail::{Fail, Result},
-};
+use crate::{admin_command, fail::Result};
 use millpond_client::{
-    Client, Error,
+    Client,
     bson::{Document, doc},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::{
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, time::Duration};
 
-/// How long a command is retried, and the pause before a retry.
+/// How long a command is retried.
 const RETRY_WITHIN: Duration = Duration::from_secs(20);
-const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// The reply of `regionStatus`.
 #[derive(Deserialize, Serialize)]
@@ -80,13 +73,7 @@ pub(crate) async fn stalled(client: &Client) -> Vec<String> {
 }
 
 async fn report_within(client: &Client, within: Duration) -> Result<Report> {
-    let reply = run_within(client, doc! {"regionStatus": 1}, within).await?;
-    serde_json::from_str(&to_json(&reply)).map_err(|error| {
-        Fail::new(
-            format!("cannot read the status: {error}"),
-            "use the server's version of millpond",
-        )
-    })
+    admin_command::parse(&run_within(client, doc! {"regionStatus": 1}, within).await?)
 }
 
 /// Makes the cluster at these addresses a region.
@@ -105,18 +92,5 @@ pub(super) async fn run_within(
     command: Document,
     within: Duration,
 ) -> Result<Document> {
-    let began = Instant::now();
-    loop {
-        match client.run_command("admin", command.clone()).await {
-            Ok(reply) => return Ok(reply),
-            Err(error) if error.is_retryable() && began.elapsed() < within => {
-                tokio::time::sleep(RETRY_AFTER).await;
-            }
-            Err(error) => {
-                let Error::Command { message, .. } = &error else { return Err(error.into()) };
-                let advice = if error.is_retryable() { "see `millpond region status`" } else { "" };
-                return Err(Fail::new(message.clone(), advice));
-            }
-        }
-    }
+    admin_command::run(client, command, within, "see `millpond region status`").await
 }

@@ -28,6 +28,8 @@ pub(crate) struct StoredTransaction {
     pub(crate) began_ms: i64,
     #[prost(sint64, tag = "11")]
     pub(crate) changed_ms: i64,
+    #[prost(sint64, tag = "12")]
+    pub(crate) commit_ms: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]

@@ -235,7 +235,7 @@ fn offset_with_pending_transaction_does_not_expire() {
     harness.put(pending.records);
     harness.wait(8 * DAY_MS);
     assert_eq!(harness.committed_topics("g"), ["a"]);
-    let ended = harness.coordinator.end_in_group("g", 7, 1, false, 100);
+    let ended = harness.coordinator.end_in_group("g", 7, 1, (false, 0), 100);
     harness.put(ended);
     harness.wait(1);
     assert!(harness.committed_topics("g").is_empty());
@@ -359,7 +359,7 @@ fn group_deletion_removes_pending_offsets() {
     let tombstones = harness.coordinator.delete(&delete, 100).expect("it is there");
     assert_eq!(tombstones.len(), 1);
     harness.put(tombstones);
-    assert!(harness.coordinator.end_in_group("g", 7, 1, true, 100).is_empty());
+    assert!(harness.coordinator.end_in_group("g", 7, 1, (true, 0), 100).is_empty());
     assert!(matches!(harness.coordinator.delete(&delete, 100), Err(Refused::UnknownGroup { .. })));
     // An empty group that never had offsets also exists until it is deleted.
     harness.heartbeat(0);

@@ -56,6 +56,8 @@ pub struct Ending {
     pub number: u32,
     /// `true` to commit, `false` to abort.
     pub commit: bool,
+    /// The commit time, in milliseconds since 1970; 0 for an abort, or if it is not known.
+    pub commit_ms: i64,
     /// Partitions, with the ids of their topics.
     pub partitions: BTreeMap<Part, u64>,
     /// Groups that take part in the transaction.
@@ -192,6 +194,24 @@ impl Coordinator {
         done
     }
 
+    /// Gives a commit its time, unless it has one. Call it before the decision is written.
+    pub fn date_commit(&mut self, id: &str, commit_ms: i64) {
+        let is_new =
+            |txn: &&mut Transaction| txn.state == State::PrepareCommit && txn.commit_ms == 0;
+        if let Some(txn) = self.transactions.get_mut(id).filter(is_new) {
+            txn.commit_ms = commit_ms;
+            self.transactions_changed.insert(id.to_owned());
+        }
+    }
+
+    /// Whether a transaction that committed up to a time still lacks markers.
+    #[must_use]
+    pub fn is_committing(&self, until_ms: i64) -> bool {
+        let is_early =
+            |txn: &Transaction| txn.state == State::PrepareCommit && txn.commit_ms <= until_ms;
+        self.transactions.values().any(is_early)
+    }
+
     /// Returns the markers to write if the transaction is decided but not yet complete.
     #[must_use]
     pub fn ending(&self, id: &str) -> Option<Ending> {
@@ -200,6 +220,7 @@ impl Coordinator {
             producer: txn.marker_producer,
             number: txn.number,
             commit: txn.state == State::PrepareCommit,
+            commit_ms: txn.commit_ms,
             partitions: txn.partitions.clone(),
             groups: txn.groups.clone(),
         })
@@ -314,13 +335,13 @@ impl Coordinator {
     }
 
     /// Commits or aborts a transaction's pending offsets in a group. Returns up to `max` records to
-    /// write, and none once finished.
+    /// write, and none once finished. The offsets count as committed at `commit_ms`, unless that is 0.
     pub fn end_in_group(
         &mut self,
         group: &str,
         producer_id: u64,
         number: u32,
-        commit: bool,
+        (commit, commit_ms): (bool, i64),
         max: usize,
     ) -> Vec<Record> {
         self.ends += 1;
@@ -330,7 +351,11 @@ impl Coordinator {
                 continue;
             }
             if commit {
-                out.push(records::write(&super::key(group, part), Some(&pending.value)));
+                let mut value = pending.value.clone();
+                if commit_ms > 0 && value.committed_ms > 0 {
+                    value.committed_ms = commit_ms;
+                }
+                out.push(records::write(&super::key(group, part), Some(&value)));
             }
             let key = PendingKey {
                 group: group.to_owned(),

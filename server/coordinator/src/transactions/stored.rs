@@ -28,6 +28,7 @@ impl StoredTransaction {
             groups: txn.groups.iter().cloned().collect(),
             began_ms: txn.began_ms,
             changed_ms: txn.changed_ms,
+            commit_ms: txn.commit_ms,
         }
     }
 
@@ -59,6 +60,7 @@ impl StoredTransaction {
             groups: self.groups.into_iter().collect(),
             began_ms: self.began_ms,
             changed_ms: self.changed_ms,
+            commit_ms: self.commit_ms,
             ..Transaction::default()
         })
     }

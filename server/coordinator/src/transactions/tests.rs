@@ -373,13 +373,13 @@ fn offsets_stay_pending_until_transaction_ends() {
     harness.fail_over();
     assert_eq!(harness.coordinator.unstable("g").len(), 2);
     // Another producer's marker, or a late marker of an earlier transaction, changes nothing.
-    assert!(harness.coordinator.end_in_group("g", 42, 1, true, 100).is_empty());
-    assert!(harness.coordinator.end_in_group("g", 41, 0, true, 100).is_empty());
+    assert!(harness.coordinator.end_in_group("g", 42, 1, (true, 0), 100).is_empty());
+    assert!(harness.coordinator.end_in_group("g", 41, 0, (true, 0), 100).is_empty());
     // Each batch contains a committed offset together with the tombstone of its pending record.
-    let some = harness.coordinator.end_in_group("g", 41, 1, true, 2);
+    let some = harness.coordinator.end_in_group("g", 41, 1, (true, 0), 2);
     harness.put(some);
     assert_eq!((offsets(&harness), harness.coordinator.unstable("g").len()), (vec![(0, 9)], 1));
-    let some = harness.coordinator.end_in_group("g", 41, 1, true, 2);
+    let some = harness.coordinator.end_in_group("g", 41, 1, (true, 0), 2);
     harness.put(some);
     assert_eq!(
         (offsets(&harness), harness.coordinator.unstable("g").len()),
@@ -390,7 +390,7 @@ fn offsets_stay_pending_until_transaction_ends() {
         .commit_in_transaction(harness.now, &identity, vec![position(0, 77)], 41, 2)
         .expect("accepted");
     harness.put(commit.records);
-    let aborted = harness.coordinator.end_in_group("g", 41, 2, false, 100);
+    let aborted = harness.coordinator.end_in_group("g", 41, 2, (false, 0), 100);
     harness.put(aborted);
     assert_eq!(
         (offsets(&harness), harness.coordinator.unstable("g").len()),

@@ -79,6 +79,8 @@ pub(crate) struct Transaction {
     /// Start time in milliseconds since 1970. `changed_ms` is the time of the last change.
     pub(super) began_ms: i64,
     pub(super) changed_ms: i64,
+    /// The commit time of a transaction that is being committed, in milliseconds since 1970; else 0.
+    pub(super) commit_ms: i64,
     /// Monotonic time at which the transaction is aborted. `None` for a restored transaction until
     /// the next expiry check.
     pub(super) deadline_ms: Option<u64>,
@@ -327,6 +329,7 @@ impl Transaction {
         }
         self.partitions.clear();
         self.groups.clear();
+        self.commit_ms = 0;
     }
 
     /// Returns the estimated record size of the partitions and groups, in bytes.

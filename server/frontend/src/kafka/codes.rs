@@ -102,6 +102,7 @@ pub(super) fn of_node(error: &NodeError) -> i16 {
         | NodeError::NoLeader
         | NodeError::ReplicaStarting
         | NodeError::ReplicaOffline { .. }
+        | NodeError::Restoring
         | NodeError::LeaderNotReady
         | NodeError::LeadershipUnconfirmed => NOT_LEADER_OR_FOLLOWER,
         NodeError::StaleEpoch { .. } => FENCED_LEADER_EPOCH,

@@ -1,6 +1,7 @@
 //! The table of commands. To add one, write its parser in `millpond_mongo`, its handler, and a row.
 
 use super::{
+    backups,
     call::{Call, Result},
     checks, collections, diagnostics, dropped, fail_point, handshake, host, indexes, listings,
     operations, options, plan_cache, projections, reads, regions, search_indexes, sessions,
@@ -133,6 +134,15 @@ commands! {
     switchover => regions::switchover, Cluster(Alter), [Admin];
     regionStatus => regions::status, Cluster(Describe), [Admin];
     regionHealth => regions::health, User, [Admin];
+
+    enableBackup => backups::enable, Cluster(Alter), [Admin];
+    disableBackup => backups::disable, Cluster(Alter), [Admin];
+    flushBackup => backups::cut, Cluster(Alter), [Admin];
+    drillBackup => backups::drill, Cluster(Alter), [Admin];
+    backupStatus => backups::status, Cluster(Describe), [Admin];
+    restore => backups::restore, Cluster(Alter), [Admin];
+    cancelRestore => backups::cancel_restore, Cluster(Alter), [Admin];
+    finishRestore => backups::finish_restore, Cluster(Alter), [Admin];
 
     enableSharding | enablesharding => sharding::enable, User, [Admin, Writes];
     shardCollection | shardcollection => sharding::shard_collection, InHandler, [Admin, Writes];

@@ -13,6 +13,7 @@
 //!   administrators; [`tracking`] records what they report
 //! - [`call`]: the argument and the result of a handler
 
+mod backups;
 mod call;
 mod checks;
 mod collections;

@@ -168,6 +168,7 @@ pub(super) fn check(
         | Kind::JoinTransaction
         | Kind::EndTransaction
         | Kind::DisownTransaction
+        | Kind::Backup
         | Kind::WhoLeads => cluster(ClusterAction),
     }
 }

@@ -261,7 +261,11 @@ async fn execute_locally(
             core.apply_leader_report(NodeId(conn.from_node.get()), decode(kind, meta)?).await;
             reply(kind, Ok(Done {}))
         }
-        Kind::JoinTransaction | Kind::EndTransaction | Kind::DisownTransaction | Kind::WhoLeads
+        Kind::JoinTransaction
+        | Kind::EndTransaction
+        | Kind::DisownTransaction
+        | Kind::WhoLeads
+        | Kind::Backup
             if conn.from_node.get() == 0 =>
         {
             let message = format!("a {kind:?} request is only allowed between nodes");
@@ -271,6 +275,7 @@ async fn execute_locally(
                 "use transactions as a client of Kafka, and ask for metadata",
             ));
         }
+        Kind::Backup => reply(kind, millpond_backup::respond(core, decode(kind, meta)?).await),
         Kind::WhoLeads => reply(kind, Ok(core.cached_leaders(decode(kind, meta)?))),
         Kind::JoinTransaction => reply(kind, core.join_transaction_here(decode(kind, meta)?).await),
         Kind::EndTransaction => {

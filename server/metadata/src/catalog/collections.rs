@@ -217,7 +217,7 @@ impl Catalog {
         Ok(self.planned_topic(topic, &NewReplicas::Chosen { partitions, replication }, log_dirs))
     }
 
-    fn check_options(&self, new: &[u8], replaced: &[u8]) -> Result<(), CatalogError> {
+    pub(super) fn check_options(&self, new: &[u8], replaced: &[u8]) -> Result<(), CatalogError> {
         let all = self.counts.options_bytes() + new.len() - replaced.len();
         check_limit("bytes of options", new.len(), OPTIONS_BYTES_MAX)?;
         check_limit("bytes of options of all collections", all, ALL_OPTIONS_BYTES_MAX)

@@ -72,6 +72,12 @@ pub enum CatalogError {
         /// The reason.
         why: String,
     },
+    /// A change of the backup or of a restore is not possible now.
+    #[error("{why}")]
+    Backup {
+        /// The reason.
+        why: String,
+    },
     /// A topic of the name exists.
     #[error("topic {name} exists")]
     TopicExists {
@@ -248,6 +254,7 @@ impl CatalogError {
             | Self::BadReplication { .. }
             | Self::BadPlacement { .. }
             | Self::BadBeside { .. }
+            | Self::Backup { .. }
             | Self::UnknownNode { .. }
             | Self::NodeRemoved { .. }
             | Self::StaleDisk { .. }
@@ -283,6 +290,7 @@ impl CatalogError {
             Self::TopicExists { .. }
             | Self::UnknownTopic { .. }
             | Self::Outdated { .. }
+            | Self::Backup { .. }
             | Self::UnknownNode { .. }
             | Self::NodeRemoved { .. }
             | Self::StaleDisk { .. }
@@ -334,6 +342,7 @@ impl CatalogError {
             Self::UnknownTopic { .. } => {
                 "see `millpond topic list`, or create it with `millpond topic create`".into()
             }
+            Self::Backup { .. } => "see `millpond restore status`".into(),
             Self::Outdated { .. } => "refresh the metadata and retry".into(),
             Self::Internal { .. } => "internal topics cannot be altered or deleted".into(),
             Self::Replicated { .. } => {

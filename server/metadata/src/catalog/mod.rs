@@ -19,6 +19,7 @@
 mod account;
 mod accounts;
 mod acls;
+mod backups;
 pub mod cluster;
 mod collections;
 mod copies;
@@ -47,6 +48,7 @@ mod version;
 pub use account::{Account, AccountChange, RoleChange};
 pub use accounts::{ROLES_MAX, USER_DROPS_PER_CHANGE_MAX};
 pub use acls::{ACLS_MAX, ACLS_PER_CHANGE_MAX, acl_entry};
+pub use backups::{Backup, BackupChange, Hold, Location, Restore, RestoreRequest, RestoreState};
 pub use cluster::Hosting;
 pub use collections::{
     Alter, Closed, Closure, CollectionChange, DROPS_PER_CHANGE_MAX, OPTIONS_BYTES_MAX, Rename,
@@ -156,6 +158,8 @@ pub struct Topic {
     pub renamed: Option<Renamed>,
     /// The [generation](Topic::generation) of a collection that was reopened; otherwise 0.
     pub reopened: u64,
+    /// The id of the restore that created it, until that is finished; otherwise 0.
+    pub restored_by: u64,
 }
 
 /// The last rename of a collection.
@@ -235,6 +239,7 @@ impl Topic {
             collection: None,
             renamed: None,
             reopened: 0,
+            restored_by: 0,
         }
     }
 
@@ -307,6 +312,8 @@ pub enum Effect {
     Nodes,
     /// The region map, or this region's vote on it, changed.
     Regions,
+    /// The settings of the backup, or the state of a restore, changed.
+    Backup,
 }
 
 /// All topics, settings, quotas, users, ACLs and id counters of the cluster.
@@ -328,6 +335,8 @@ pub struct Catalog {
     meta_first: Vec<Replica>,
     regions: Arc<Regions>,
     version: ClusterVersion,
+    backup: Option<Backup>,
+    restore: Option<Restore>,
     ids: Ids,
 }
 
@@ -361,6 +370,8 @@ impl Catalog {
             meta_first: Vec::new(),
             regions: Arc::default(),
             version: ClusterVersion::FIRST,
+            backup: None,
+            restore: None,
             ids: Ids {
                 group: FIRST_GROUP,
                 topic: 2,
@@ -628,6 +639,14 @@ impl Catalog {
             MetaRecord::Version(version) => {
                 self.version = version;
                 Ok(Vec::new())
+            }
+            MetaRecord::Backup(backup) => {
+                self.backup = backup;
+                Ok(vec![Effect::Backup])
+            }
+            MetaRecord::Restore(restore) => {
+                self.restore = Some(restore);
+                Ok(vec![Effect::Backup])
             }
             MetaRecord::Node(id, node) => Ok(self.put_node(id, node)),
             MetaRecord::MetaFirst(first) => Ok(self.put_meta_first(first)),

@@ -13,6 +13,8 @@
 //!                     "homes":1,"rack":"","meta":1,"state":"in",
 //!                     "release":{"name":"0.1.0","oldest":1,"newest":2}}
 //!   version          {"v":1,"cluster":2}
+//!   backup           {"v":1,"state":{"location":{"url":"/backups","key":[7,..]},"keep_ms":77,..}}
+//!   restore          {"v":1,"state":{"id":77,"request":{..},"time_ms":77,"state":"copying",..}}
 //!   meta             {"v":1,"first":[[1,1]]}
 //!   regions          {"v":1,"state":{"cluster":77,"map":{..},"promised":{..},"accepted":null}}
 //!   quota/<client>   {"v":1,"produce_bytes_per_s":1000,"fetch_bytes_per_s":0}
@@ -50,6 +52,7 @@
 //!   would use only the first shard.
 //! - `"provisional":true` marks an empty topic that a collection may replace. It also has `"v":2`:
 //!   a node that ignored the flag would acknowledge records that the replacement deletes.
+//! - `restored_by` is the id of the restore that created the topic, until that is finished.
 //! - `reduced_from` is the replication factor to restore once there are enough nodes.
 //! - `chosen_replication` is whether a user chose the replication factor. Earlier releases did not
 //!   record it: their topics count as chosen if they have `replicas`, except collections of
@@ -61,9 +64,9 @@
 //! A record with an unknown version `v` is rejected.
 
 use super::{
-    Account, CatalogError, ClusterVersion, Collection, Departure, FOUNDER, Fate, Ids, LogDirId,
-    META, Namespace, Node, Partition, Quota, QuotaEntity, Renamed, Replica, Replicas, Sharding,
-    Topic, TopicSettings, regions::Regions,
+    Account, Backup, CatalogError, ClusterVersion, Collection, Departure, FOUNDER, Fate, Ids,
+    LogDirId, META, Namespace, Node, Partition, Quota, QuotaEntity, Renamed, Replica, Replicas,
+    Restore, Sharding, Topic, TopicSettings, regions::Regions,
 };
 use crate::{
     keyed::{BadRecord, Record},
@@ -99,6 +102,8 @@ pub(super) enum MetaRecord {
     MetaFirst(Vec<Replica>),
     Regions(Box<Regions>),
     Version(ClusterVersion),
+    Backup(Option<Backup>),
+    Restore(Restore),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -126,6 +131,8 @@ struct TopicValue {
     renamed: Option<(String, u64)>,
     #[serde(default, skip_serializing_if = "is_none")]
     reopened: u64,
+    #[serde(default, skip_serializing_if = "is_none")]
+    restored_by: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -211,7 +218,7 @@ struct MetaValue {
 }
 
 #[derive(Serialize, Deserialize)]
-struct RegionsValue<T> {
+struct StateValue<T> {
     v: u32,
     state: T,
 }
@@ -310,6 +317,7 @@ pub(super) fn topic(topic: &Topic, version: ClusterVersion) -> Record {
         }),
         renamed: topic.renamed.as_ref().map(renamed_value),
         reopened: topic.reopened,
+        restored_by: topic.restored_by,
     };
     Record { key: topic_key(&topic.name), value: Some(json(&value)) }
 }
@@ -495,13 +503,23 @@ pub(super) fn meta_first(first: &[Replica]) -> Record {
 }
 
 pub(super) fn regions(state: &Regions) -> Record {
-    let value = RegionsValue { v: VERSION, state };
+    let value = StateValue { v: VERSION, state };
     Record { key: Bytes::from_static(b"regions"), value: Some(json(&value)) }
 }
 
 pub(super) fn version(cluster: ClusterVersion) -> Record {
     let value = VersionValue { v: VERSION, cluster };
     Record { key: Bytes::from_static(b"version"), value: Some(json(&value)) }
+}
+
+pub(super) fn backup(settings: Option<&Backup>) -> Record {
+    let value = settings.map(|state| json(&StateValue { v: VERSION, state }));
+    Record { key: Bytes::from_static(b"backup"), value }
+}
+
+pub(super) fn restore(state: &Restore) -> Record {
+    let value = StateValue { v: VERSION, state };
+    Record { key: Bytes::from_static(b"restore"), value: Some(json(&value)) }
 }
 
 /// Decodes one record.
@@ -584,7 +602,10 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
             }))
         }
         ("meta", Some(v)) => Ok(MetaRecord::MetaFirst(parse::<MetaValue>(key, v)?.first)),
-        ("regions", Some(v)) => Ok(MetaRecord::Regions(parse::<RegionsValue<_>>(key, v)?.state)),
+        ("regions", Some(v)) => Ok(MetaRecord::Regions(parse::<StateValue<_>>(key, v)?.state)),
+        ("backup", None) => Ok(MetaRecord::Backup(None)),
+        ("backup", Some(v)) => Ok(MetaRecord::Backup(Some(parse::<StateValue<_>>(key, v)?.state))),
+        ("restore", Some(v)) => Ok(MetaRecord::Restore(parse::<StateValue<_>>(key, v)?.state)),
         ("version", Some(v)) => Ok(MetaRecord::Version(parse::<VersionValue>(key, v)?.cluster)),
         ("login-secret", Some(v)) => {
             let secret: [u8; 32] = of_hex(&parse::<SecretValue>(key, v)?.secret)
@@ -663,6 +684,7 @@ fn read_topic(
         collection: collection.map(Arc::new),
         renamed: value.renamed.as_ref().map(read_renamed).transpose()?,
         reopened: value.reopened,
+        restored_by: value.restored_by,
     })
 }
 

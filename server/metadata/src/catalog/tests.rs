@@ -369,7 +369,7 @@ fn reconcile_completes_changes_interrupted_by_crash() {
             Effect::Create(_, g, _) => ("create", g.0),
             Effect::Alter(_, g, _) => ("alter", g.0),
             Effect::Drop(_, g) => ("drop", g.0),
-            Effect::Quota(..) | Effect::Nodes | Effect::Regions => ("other", 0),
+            Effect::Quota(..) | Effect::Nodes | Effect::Regions | Effect::Backup => ("other", 0),
         })
         .collect();
     assert_eq!(short, [("create", 18), ("alter", 16), ("drop", 99)]);
@@ -414,7 +414,7 @@ fn version_rises_once_all_nodes_know_it_and_then_excludes_older_releases()
     assert!(!catalog.plan_finalize()?.changes());
     register(&mut catalog, None, Release::current())?;
     assert!(!catalog.plan_founding(1, &Release::current()).changes());
-    let not_upgraded = |node| Err(CatalogError::NotUpgraded { version: 2, nodes: vec![node] });
+    let not_upgraded = |node| Err(CatalogError::NotUpgraded { version: 3, nodes: vec![node] });
     assert_eq!(catalog.plan_finalize(), not_upgraded(1));
     register(&mut catalog, Some(1), Release::current())?;
     register(&mut catalog, Some(2), Release::previous())?;
@@ -424,17 +424,17 @@ fn version_rises_once_all_nodes_know_it_and_then_excludes_older_releases()
 
     let plan = catalog.plan_finalize()?;
     apply(&mut catalog, &plan);
-    assert_eq!(catalog.version(), ClusterVersion(2));
+    assert_eq!(catalog.version(), ClusterVersion(3));
     assert!(!catalog.plan_finalize()?.changes());
-    let unknown = |oldest, newest| CatalogError::UnknownVersion { version: 2, oldest, newest };
+    let unknown = |oldest, newest| CatalogError::UnknownVersion { version: 3, oldest, newest };
     for id in [None, Some(2)] {
         assert_eq!(register(&mut catalog, id, Release::previous()), Err(unknown(1, 1)));
     }
     let replacement = Node { release: Release::previous(), ..node(7500) };
     assert_eq!(catalog.plan_replacement(2, replacement), Err(unknown(1, 1)));
-    let (oldest, newest) = (ClusterVersion(3), ClusterVersion(4));
+    let (oldest, newest) = (ClusterVersion(4), ClusterVersion(5));
     let too_new = Release { oldest, newest, ..Release::current() };
-    assert_eq!(register(&mut catalog, Some(2), too_new), Err(unknown(3, 4)));
+    assert_eq!(register(&mut catalog, Some(2), too_new), Err(unknown(4, 5)));
     Ok(())
 }
 
@@ -1005,7 +1005,7 @@ proptest! {
                     Effect::Drop(log_dir, group) => {
                         prop_assert!(groups.remove(&(log_dir, group)).is_some());
                     }
-                    Effect::Quota(..) | Effect::Nodes | Effect::Regions => {}
+                    Effect::Quota(..) | Effect::Nodes | Effect::Regions | Effect::Backup => {}
                 }
             }
             written.extend(plan.records);

@@ -21,6 +21,8 @@ impl ClusterVersion {
     pub const FIRST: Self = Self(1);
     /// The record of a topic omits the lists of replicas that repeat another.
     pub const SHORT_REPLICAS: Self = Self(2);
+    /// The catalog has the records of backups and restores, and nodes serve their calls.
+    pub const BACKUPS: Self = Self(3);
 }
 
 impl fmt::Display for ClusterVersion {
@@ -52,14 +54,14 @@ impl Release {
     #[must_use]
     pub fn current() -> Self {
         let name = env!("CARGO_PKG_VERSION").into();
-        Self { name, oldest: ClusterVersion::FIRST, newest: ClusterVersion::SHORT_REPLICAS }
+        Self { name, oldest: ClusterVersion::FIRST, newest: ClusterVersion::BACKUPS }
     }
 
-    /// For tests: returns a release that does not know the newest version yet.
+    /// For tests: returns a release that knows only the oldest version.
     #[must_use]
     pub fn previous() -> Self {
         let current = Self::current();
-        Self { name: "previous".into(), newest: ClusterVersion(current.newest.0 - 1), ..current }
+        Self { name: "previous".into(), newest: current.oldest, ..current }
     }
 
     /// Fails unless this release can take part in a cluster of `version`.

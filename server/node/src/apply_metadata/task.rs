@@ -8,6 +8,7 @@ use millpond_metadata::{
 };
 use millpond_partition::Partition;
 use millpond_runtime::{Offset, Rt, SchedulingClass};
+use millpond_shard::CommitTime;
 use std::{rc::Rc, time::Duration};
 use tokio::sync::Notify;
 
@@ -51,9 +52,9 @@ impl Core {
                 Ok(())
             },
         );
-        if let Err(failed) = read.await {
-            self.rt.halt(&format!("the catalog cannot be read: {failed}"));
-        }
+        let changed_ms = read.await.unwrap_or_else(|failed| {
+            self.rt.halt(&format!("the catalog cannot be read: {failed}"))
+        });
         let mut topics: Vec<String> = Vec::new();
         for record in &records {
             let key = String::from_utf8_lossy(&record.key);
@@ -71,6 +72,10 @@ impl Core {
         for core in self.core_ids() {
             let (records, topics) = (records.clone(), topics.clone());
             let applied = self.at(core, move |core| async move {
+                if core.backup.is_on() {
+                    // A restore must not find a change before the topic that it belongs to.
+                    core.observe_cluster_time(CommitTime::from_ms(changed_ms));
+                }
                 if let Err(error) = core.apply_metadata(&records, &topics).await {
                     core.halt_on_apply_error(&error);
                 }

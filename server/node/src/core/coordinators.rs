@@ -78,7 +78,8 @@ impl CoordinatorHandle {
             return Err(not_owner(None));
         }
         // The batch is durable once the high watermark passes it within the same term.
-        let pending = append_records(here.rt(), here, &records, millpond_log::DiskUse::Normal)?;
+        let pending =
+            append_records(here.rt().wall_ms(), here, &records, millpond_log::DiskUse::Normal)?;
         self.unapplied.borrow_mut().push_back((pending.result().base_offset, records));
         Ok(())
     }

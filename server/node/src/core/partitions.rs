@@ -91,6 +91,10 @@ impl PartitionTable {
         self.groups_where(|_| true)
     }
 
+    pub(super) fn all(&self) -> Vec<Rc<Partition>> {
+        self.owned.borrow().values().cloned().collect()
+    }
+
     /// Groups of the owned partitions that `filter` accepts.
     pub(crate) fn groups_where(&self, filter: impl Fn(&GroupId) -> bool) -> Vec<GroupId> {
         self.owned.borrow().keys().copied().filter(filter).collect()
@@ -163,6 +167,7 @@ impl PartitionTable {
                     Rc::new(Partition::new(p.group, log.clone(), driver.clone(), &topic.settings))
                 });
                 partition.set(&topic.settings);
+                partition.hold.set(catalog.hold_of(topic));
                 partition.regional.refresh(catalog, topic, number);
                 log.keep_tombstones(p.group, partition.regional.unreceived());
                 Rc::clone(partition)

@@ -15,7 +15,7 @@ use std::rc::Rc;
 impl Core {
     /// Returns the coordinator of a partition of `__consumer_offsets` that this node leads, loading
     /// it if needed.
-    pub(super) async fn coordinator_handle(
+    pub(crate) async fn coordinator_handle(
         self: &Rc<Self>,
         partition: u32,
     ) -> Result<CoordinatorRef, Failure> {

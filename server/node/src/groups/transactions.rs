@@ -104,6 +104,7 @@ impl Core {
                 let here = core.offsets(partition)?;
                 await_capacity(&core.rt, &here.log, CAPACITY_WAIT).await;
                 let decided = operation(&mut handle.coordinator.borrow_mut(), core.times(), fresh);
+                handle.coordinator.borrow_mut().date_commit(&name, core.cluster_time().ms());
                 handle.persist_changes(&here).await?;
                 if decided == Ok(Step::Wait) {
                     core.await_end(partition, &handle, &here, &name, until).await?;
@@ -214,7 +215,8 @@ impl Core {
         self: &Rc<Self>,
         request: EndTransaction,
     ) -> EndTransactionReply {
-        let EndTransaction { producer_id, epoch, number, commit, partitions, groups } = request;
+        let EndTransaction { producer_id, epoch, number, commit, partitions, groups, commit_ms } =
+            request;
         let epoch = i16::try_from(epoch).unwrap_or(i16::MAX);
         let marker = Marker { commit, number: i32::try_from(number).unwrap_or(i32::MAX) };
         // A collection has refused the transaction's batches, so there is nothing to end in it.
@@ -227,7 +229,7 @@ impl Core {
             all.iter().filter(|part| is_internal(&part.topic)).collect();
         let requested: Vec<&Part> = all.iter().filter(|part| !left.contains(part)).collect();
         let end = move |partition: Rc<Partition>, ()| async move {
-            partition.end_transaction(producer_id, epoch, marker).await
+            partition.end_transaction(producer_id, epoch, marker, commit_ms).await
         };
         let ended = self
             .at_partitions(requested.iter().map(|part| (&*part.topic, part.partition, ())), end)
@@ -247,7 +249,15 @@ impl Core {
         for group in groups {
             let name = group.clone();
             let ended = self.with_group(&group, move |core, handle, partition| async move {
-                core.end_in_group(&handle, partition, &name, producer_id, number, commit).await
+                core.end_in_group(
+                    &handle,
+                    partition,
+                    &name,
+                    producer_id,
+                    number,
+                    (commit, commit_ms),
+                )
+                .await
             });
             if let Err(failure) = ended.await {
                 tracing::debug!(
@@ -269,7 +279,7 @@ impl Core {
         group: &str,
         producer_id: u64,
         number: u32,
-        commit: bool,
+        outcome: (bool, i64),
     ) -> Result<(), Failure> {
         let here = self.offsets(partition)?;
         loop {
@@ -280,7 +290,7 @@ impl Core {
                 group,
                 producer_id,
                 number,
-                commit,
+                outcome,
                 super::RECORDS_PER_BATCH,
             );
             if records.is_empty() {
@@ -420,7 +430,19 @@ impl Core {
             let (producer_id, epoch) =
                 (ending.producer.0, u32::try_from(ending.producer.1).unwrap_or(0));
             let (number, commit, partitions) = (ending.number, ending.commit, to_wire(parts));
-            one(node, EndTransaction { producer_id, epoch, number, commit, partitions, groups })
+            let commit_ms = ending.commit_ms;
+            one(
+                node,
+                EndTransaction {
+                    producer_id,
+                    epoch,
+                    number,
+                    commit,
+                    partitions,
+                    groups,
+                    commit_ms,
+                },
+            )
         };
         for reply in join_all(by_node.into_iter().map(request).collect()).await {
             let still: BTreeSet<Part> = reply.partitions.iter().flat_map(from_wire).collect();

@@ -5,7 +5,7 @@
 
 use crate::{error::NodeError, partition::Partition};
 use bytes::BytesMut;
-use millpond_batch::{Header, stamp_append_time};
+use millpond_batch::{Builder, Compression, Header, stamp_append_time};
 use millpond_log::{Appended, DiskUse, Log, LogError, Lsn};
 use millpond_raft::{ProposeError, Proposed};
 use millpond_runtime::{Offset, Term};
@@ -101,6 +101,7 @@ impl Partition {
         now_ms: i64,
         disk: DiskUse,
     ) -> Result<Pending, NodeError> {
+        self.check_unlocked()?;
         // Markers are exempt from the size limit; otherwise a transaction could stay open forever.
         if !header.is_control() {
             check_length(batch.len(), self.message_bytes_max.get())?;
@@ -197,6 +198,14 @@ impl Partition {
         );
         self.driver.status(self.group).filter(|_| of_producer).map(|status| status.term)
     }
+}
+
+/// Returns a batch without records that takes this many offsets, or as many as a batch can.
+#[must_use]
+pub fn empty_batch(offsets: u64) -> BytesMut {
+    let mut batch = Builder::new(Compression::None, 0);
+    batch.skip_offsets(offsets.min(i32::MAX as u64) as u32);
+    batch.build(None).expect("the batch is not compressed")
 }
 
 /// Refuses a batch that is longer than its topic allows.

@@ -39,12 +39,13 @@ impl Partition {
     }
 
     /// Writes a transaction marker, unless the transaction has already ended, and waits until it is
-    /// durable.
+    /// durable. Its timestamp is `commit_ms`, unless that is 0.
     pub async fn end_transaction(
         &self,
         producer_id: u64,
         epoch: i16,
         marker: Marker,
+        commit_ms: i64,
     ) -> Result<(), NodeError> {
         let ended = |view: ProducerView| view.ended >= marker.number || view.epoch > epoch;
         if self.producer(producer_id)?.is_some_and(ended) {
@@ -62,7 +63,8 @@ impl Partition {
             }
         }
         let now_ms = self.driver.rt().wall_ms();
-        let batch = marker.batch(producer_id as i64, epoch, now_ms).map_err(|e| {
+        let time_ms = if commit_ms > 0 { commit_ms } else { now_ms };
+        let batch = marker.batch(producer_id as i64, epoch, time_ms).map_err(|e| {
             NodeError::BatchRejected {
                 reason: e.to_string(),
                 advice: "correct the producer: this batch will be refused again",
@@ -86,7 +88,7 @@ impl Partition {
             return Ok(false);
         }
         // The marker is appended before the first await point.
-        self.end_transaction(producer_id, seen.epoch, Marker { commit: false, number })
+        self.end_transaction(producer_id, seen.epoch, Marker { commit: false, number }, 0)
             .await
             .map(|()| true)
     }

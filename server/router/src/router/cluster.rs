@@ -113,10 +113,11 @@ pub trait Cluster {
         topic: String,
         user: String,
     ) -> LocalBoxFuture<'static, Result<bool>>;
-    /// At the coordinator: raises the offset of a group.
+    /// At the coordinator: raises the offset of a group, as of a commit time.
     fn advance_offset(
         self: Rc<Self>,
         group: String,
         position: Position,
+        commit_ms: i64,
     ) -> LocalBoxFuture<'static, Result<(), Failure>>;
 }

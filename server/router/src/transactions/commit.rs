@@ -178,8 +178,13 @@ impl Transactions<'_> {
             let resolves = shards.iter().map(|it| self.command(*it, id, Command::Resolve(*time)));
             let appends = events.iter().map(|events| self.publish(events, *time));
             let advances = offsets.iter().map(|it| {
-                let here = async move || self.advance_offset(it.clone()).await.map(|()| true);
-                self.at_coordinator(&it.group, Control::AdvanceOffset(it.clone()), here)
+                let here =
+                    async move || self.advance_offset(it.clone(), *time).await.map(|()| true);
+                self.at_coordinator(
+                    &it.group,
+                    Control::AdvanceOffset(it.clone(), Some(*time)),
+                    here,
+                )
             });
             let outputs = zip(try_join_all(rt, appends), try_join_all(rt, advances));
             let (resolved, (published, advanced)) = zip(try_join_all(rt, resolves), outputs).await;

@@ -10,7 +10,7 @@ use crate::{
 };
 use millpond_batch::partitioner::partition_of_key;
 use millpond_bson::Document;
-use millpond_metadata::catalog::{Catalog, Namespace, Topic, regions::Mode};
+use millpond_metadata::catalog::{Catalog, Hold, Namespace, Topic, regions::Mode};
 use millpond_query::{Code, Error};
 use millpond_shard::transaction::{Command, Event, Status, no_such_transaction};
 
@@ -34,6 +34,8 @@ impl Destination {
         let (name, settings) = (&topic.name, &topic.settings);
         let why = if topic.internal || topic.collection.is_some() {
             "is internal or belongs to a collection"
+        } else if catalog.hold_of(topic) == Hold::Locked {
+            "is being restored"
         } else if lanes.is_some_and(|(stream, _)| stream.mode == Mode::Quorum) {
             "is replicated in quorum mode"
         } else if lanes.is_some_and(|(it, _)| it.partitions() as usize > topic.partitions.len()) {

@@ -20,7 +20,7 @@ use millpond_coordinator::NAME_BYTES_MAX;
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{Code, Error};
 use millpond_runtime::Rt;
-use millpond_shard::{Action, Modify, Write, transaction::GroupOffset};
+use millpond_shard::{Action, CommitTime, Modify, Write, transaction::GroupOffset};
 use millpond_wire::messages::Position;
 use std::ops::Range;
 
@@ -205,9 +205,9 @@ impl Transactions<'_> {
     }
 
     /// At the coordinator: stores the offset of a committed transaction.
-    pub(crate) async fn advance_offset(self, next: GroupOffset) -> Result<()> {
+    pub(crate) async fn advance_offset(self, next: GroupOffset, time: CommitTime) -> Result<()> {
         let Some(position) = self.position_of(&next).await? else { return Ok(()) };
-        Ok(self.cluster().advance_offset(next.group, position).await?)
+        Ok(self.cluster().advance_offset(next.group, position, time.ms()).await?)
     }
 }
 

@@ -35,7 +35,10 @@ impl Router {
 
     fn expiring_collections(&self) -> Vec<Namespace> {
         let expiring = |topic: &Topic| {
-            let collection = topic.collection.as_ref().filter(|_| !topic.is_dropped())?;
+            let collection = topic
+                .collection
+                .as_ref()
+                .filter(|_| !topic.is_dropped() && topic.restored_by == 0)?;
             let leader =
                 || topic.partitions.first().map(|it| self.cluster().leader_or_preferred(it));
             let is_due = options_of(collection).contains_key(OPTION)

@@ -447,7 +447,12 @@ impl Cluster for Fake {
         panic!("the tests have no consumer group")
     }
 
-    fn advance_offset(self: Rc<Self>, _: String, _: Position) -> Later<Result<(), Failure>> {
+    fn advance_offset(
+        self: Rc<Self>,
+        _: String,
+        _: Position,
+        _: i64,
+    ) -> Later<Result<(), Failure>> {
         panic!("the tests have no consumer group")
     }
 }

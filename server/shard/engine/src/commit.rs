@@ -235,6 +235,14 @@ async fn end(shard: &Execution<'_>, id: TransactionId) -> Result<()> {
     leader.wait_visible(end).await
 }
 
+/// Waits until all that is staged is applied, and the transactions prepared up to `time` have ended.
+pub(crate) async fn await_ended(shard: &Execution<'_>, time: CommitTime) -> Result<()> {
+    let leader = &shard.leader;
+    let is_early = |it: &Workspace| matches!(&it.phase, Phase::Prepared(it) if it.time <= time);
+    leader.wait_until(|| !leader.workspaces(|all| all.iter().any(|(_, it)| is_early(it)))).await?;
+    leader.wait_applied(leader.pending(|pending| pending.state().end)?).await
+}
+
 /// Returns the transactions that their routers may have abandoned.
 pub(crate) fn overdue(shard: &Execution<'_>) -> Vec<(TransactionId, Overdue)> {
     let now = shard.rt().mono();

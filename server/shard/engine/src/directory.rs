@@ -244,6 +244,18 @@ impl Directory {
         }
     }
 
+    /// Whether the store has a shard's whole log, and nothing is staged or prepared.
+    pub(crate) fn is_settled(&self, group: GroupId) -> bool {
+        let end = self.log.state(group).map_or(Offset(0), |state| state.end_offset);
+        if let Some(replica) = self.active.borrow().get(&group) {
+            return replica.applied() == end
+                && !replica.has_transactions()
+                && !replica.has_staged();
+        }
+        let progress = self.stored(group).map(|stored| stored.progress).unwrap_or_default();
+        progress.applied == end && !Storage::has_backlog(&progress)
+    }
+
     fn high_watermark(&self, group: GroupId) -> Offset {
         self.log.state(group).map_or(Offset(0), |state| state.high_watermark)
     }

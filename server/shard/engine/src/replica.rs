@@ -118,6 +118,12 @@ impl Replica {
             || self.leader.borrow().as_ref().is_some_and(|leader| leader.has_transactions())
     }
 
+    /// Whether its leader has changes that are not applied yet.
+    pub(crate) fn has_staged(&self) -> bool {
+        let is_ahead = |it: &Rc<Leader>| it.pending(|it| it.state().end > self.applied());
+        self.leader.borrow().as_ref().is_some_and(|leader| is_ahead(leader).unwrap_or(false))
+    }
+
     pub(crate) fn note_watched(&self) {
         self.is_watched.set(true);
     }

@@ -43,6 +43,20 @@ impl Shards {
         Box::pin(begin(self, host, group, None))
     }
 
+    /// Waits until the changes that a shard has staged are applied, and the transactions that it
+    /// has prepared up to `time` have ended. Does not wake an idle shard, and accepts any group.
+    pub async fn settle(
+        &self,
+        host: &dyn Host,
+        group: GroupId,
+        time: CommitTime,
+    ) -> Result<(), Error> {
+        if !self.is_settled(group) {
+            commit::await_ended(&self.begin(host, group).await?, time).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the transactions of a shard that their routers may have abandoned. Fails unless this
     /// core leads it.
     pub async fn overdue(

@@ -32,6 +32,12 @@ impl Shards {
         self.directories.iter().find(|directory| directory.holds(group))
     }
 
+    /// Whether the store has a group's whole log, and nothing is staged or prepared. That holds for
+    /// any group that is no shard.
+    pub fn is_settled(&self, group: GroupId) -> bool {
+        self.directory(group).is_none_or(|directory| directory.is_settled(group))
+    }
+
     /// Drops the documents of a group whose log was dropped.
     pub fn remove(&self, group: GroupId) {
         self.directories.iter().for_each(|directory| directory.remove(group));

@@ -9,6 +9,7 @@
 //! per-topic series are limited to [`TOPICS_MAX`]. Omitted series are counted in
 //! [`CoreSnapshot::topics_left_out`].
 
+mod backup;
 mod cluster;
 mod documents;
 mod history;
@@ -17,6 +18,7 @@ mod refused;
 mod regions;
 mod requests;
 
+pub use backup::BackupSnapshot;
 pub use cluster::{
     ClusterSnapshot, LedSnapshot, PEERS_MAX, PeerSnapshot, RaftCounters, ReplicaCounts,
 };
@@ -104,6 +106,10 @@ pub struct CoreSnapshot {
     pub cluster: ClusterSnapshot,
     /// Replication between regions; `None` if the cluster is not a region.
     pub region: Option<RegionSnapshot>,
+    /// The continuous backup; `None` unless this core makes its cuts.
+    pub backup: Option<BackupSnapshot>,
+    /// The topics that a restore has left paused. Only from the core that leads the catalog.
+    pub restored_paused: u64,
     /// Topics and lags omitted because of the limit.
     pub topics_left_out: u64,
 }

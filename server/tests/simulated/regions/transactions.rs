@@ -52,7 +52,7 @@ impl Client {
         let response = self.call(self.leader_of(topic)?, async move |core| {
             let partition = core.route(topic)?.partitions[0].here.clone()?;
             let marker = Marker { commit, number: 1 };
-            partition.end_transaction(FIRST_PRODUCER + id, 0, marker).await.ok()
+            partition.end_transaction(FIRST_PRODUCER + id, 0, marker, 0).await.ok()
         });
         response.await.flatten()
     }

@@ -36,8 +36,8 @@ const DELAY_MAX: Duration = Duration::from_millis(2_500);
 type SimCore = Rc<Core>;
 
 pub(super) struct Cluster {
-    nodes: Nodes,
-    workload: Rc<Workload>,
+    pub(super) nodes: Nodes,
+    pub(super) workload: Rc<Workload>,
 }
 
 fn shrink(config: &mut NodeConfig) {
@@ -93,6 +93,13 @@ impl Cluster {
     }
 
     pub(super) fn with(seed: u64, count: u64, cores: u16) -> Self {
+        let this = Self::empty(seed, count, cores, 0);
+        this.on_any_core("the bank is open", move |core| open_bank(core, 2 + seed % 2));
+        this
+    }
+
+    /// Starts nodes without data, whose clocks show at least `now_ms`.
+    pub(super) fn empty(seed: u64, count: u64, cores: u16, now_ms: i64) -> Self {
         let (nodes, leases) = ((1..=count).map(NodeId).collect(), seed % 3 == 1);
         let schedule = Schedule { seed, nodes, cores, partitions: 0, leases, steps: Vec::new() };
         let nodes = Nodes::new(&schedule, shrink);
@@ -109,11 +116,14 @@ impl Cluster {
             name_changes: Rc::default(),
         });
         let this = Self { nodes, workload };
+        for node in schedule.nodes.iter().filter(|_| now_ms > 0) {
+            let wall_ms = this.nodes.sim.block_on(*node, async |rt| rt.wall_ms()).unwrap();
+            this.nodes.sim.node(*node).jump_wall(now_ms - wall_ms);
+        }
         schedule.nodes.iter().for_each(|node| this.nodes.boot(*node));
         this.until("all nodes have joined", || {
             this.nodes.health(|it| has_joined(it, count as usize))
         });
-        this.on_any_core("the bank is open", move |core| open_bank(core, 2 + seed % 2));
         this
     }
 
@@ -213,7 +223,7 @@ impl Cluster {
     }
 
     /// Returns the ids in the projection, in order, once it has caught up.
-    fn projected_ids(&self) -> Vec<u64> {
+    pub(super) fn projected_ids(&self) -> Vec<u64> {
         self.on_any_core("the projection has caught up", async |core| {
             let deadline = Some(core.rt.mono() + DELAY_MAX.as_nanos() as u64);
             let (caller, name) = (Caller { deadline, ..Caller::default() }, projection());
@@ -234,7 +244,7 @@ impl Cluster {
     }
 
     /// Checks that each offset before the group's was processed once.
-    fn check_offsets(&self) {
+    pub(super) fn check_offsets(&self) {
         let processed = self.on_any_core("the offsets are read", async |core| {
             let (caller, find) =
                 (Caller::default(), Find { sort: doc! {"offset": 1}, ..<_>::default() });
@@ -312,25 +322,7 @@ impl Cluster {
     pub(super) fn check(&self) -> Outcome {
         self.until("all transactions have ended", || self.are_stores_equal());
         self.note_recoveries();
-        let accounts = self.on_any_core("the accounts are read", async |core| {
-            let (caller, find) =
-                (Caller::default(), Find { sort: doc! {"_id": 1}, ..<_>::default() });
-            let options = ReadOptions { concern: ReadConcern::Linearizable, ..<_>::default() };
-            let query =
-                core.documents(&caller).queries().find(&namespace(), &find, &options).await.ok()?;
-            let batch = core
-                .documents(&caller)
-                .queries()
-                .open(query, CursorOptions::default())
-                .await
-                .ok()?;
-            Some(Vec::from_iter(batch.documents.iter().map(Account::of)))
-        });
-        let id_of = |event: millpond_batch::Record| {
-            serde_json::from_slice::<serde_json::Value>(&event.value?).ok()?["id"].as_u64()
-        };
-        let mut ledger =
-            Vec::from_iter(self.records(LEDGER).into_iter().map(|it| id_of(it).unwrap()));
+        let (accounts, mut ledger) = (self.accounts(), self.ledger());
         self.workload.history.borrow().check(&accounts, &ledger);
         self.check_offsets();
         let receipts = self.on_any_core("the receipts are read", |core| {
@@ -357,8 +349,34 @@ impl Cluster {
         (self.nodes.history.marks.borrow().clone(), self.nodes.sim.trace_hash())
     }
 
+    pub(super) fn accounts(&self) -> Vec<Account> {
+        self.on_any_core("the accounts are read", async |core| {
+            let (caller, find) =
+                (Caller::default(), Find { sort: doc! {"_id": 1}, ..<_>::default() });
+            let options = ReadOptions { concern: ReadConcern::Linearizable, ..<_>::default() };
+            let query =
+                core.documents(&caller).queries().find(&namespace(), &find, &options).await.ok()?;
+            let batch = core
+                .documents(&caller)
+                .queries()
+                .open(query, CursorOptions::default())
+                .await
+                .ok()?;
+            Some(Vec::from_iter(batch.documents.iter().map(Account::of)))
+        })
+    }
+
+    /// Returns the ids of the events, in order within each partition.
+    pub(super) fn ledger(&self) -> Vec<u64> {
+        let id_of = |event: millpond_batch::Record| {
+            serde_json::from_slice::<serde_json::Value>(&event.value?).ok()?["id"].as_u64()
+        };
+
+        Vec::from_iter(self.records(LEDGER).into_iter().map(|it| id_of(it).unwrap()))
+    }
+
     /// Whether the replicas of each shard have applied its whole log, and have nothing prepared.
-    fn are_stores_equal(&self) -> bool {
+    pub(super) fn are_stores_equal(&self) -> bool {
         self.replicas("bank.accounts").into_iter().all(|(Partition { group, .. }, cores)| {
             let read = |core: &SimCore| {
                 let (end, own) = (core.partition(group)?.state().ok()?.end_offset, Rc::clone(core));
@@ -370,6 +388,7 @@ impl Cluster {
                 && all.iter().all(|it| it.state.end == all[0].state.end);
             for store in all.iter().filter(|_| is_final) {
                 assert!(store.documents == all[0].documents, "the replicas' documents differ");
+                assert_eq!(store.state.totals.documents, store.documents.len() as u64);
                 assert!(index_entries(store) == index_entries(&all[0]), "their indexes differ");
             }
             is_final
@@ -377,7 +396,7 @@ impl Cluster {
     }
 
     /// Returns the records of a topic, from the leader of each partition.
-    fn records(&self, topic: &str) -> Vec<millpond_batch::Record> {
+    pub(super) fn records(&self, topic: &str) -> Vec<millpond_batch::Record> {
         let of_partition = |Partition { group, .. }: Partition| {
             self.on_any_core("the log is read", move |core| async move {
                 let partition = core.partition(group)?;

@@ -90,6 +90,29 @@ impl History {
         self.check_cycles(accounts, &committed);
     }
 
+    /// Checks a restore to a time against the final accounts. Returns the number of its transfers,
+    /// and of all.
+    pub(super) fn check_restored(
+        &self,
+        restored: &[Account],
+        ledger: &[u64],
+        accounts: &[Account],
+        time_ms: i64,
+    ) -> (usize, usize) {
+        let time = CommitTime::from_ms(time_ms + 1).previous();
+        assert_eq!(restored.len(), ACCOUNTS);
+        self.check_read(&Read { id: 0, time, accounts: restored.into() }, accounts);
+        let ids = |all: &[Account]| BTreeSet::from_iter(all.iter().flat_map(|it| it.list.clone()));
+        let (kept, mut events) = (ids(restored), ledger.to_vec());
+        assert_eq!(restored.iter().map(|it| it.list.len()).sum::<usize>(), 2 * kept.len());
+        events.sort_unstable();
+        assert_eq!(
+            events,
+            Vec::from_iter(kept.iter().copied().filter(|id| self.transfers[id].has_event))
+        );
+        (kept.len(), ids(accounts).len())
+    }
+
     /// Checks that a version has existed: it has the first transfers of its account, and their sum.
     fn check_version(&self, version: &Account, accounts: &[Account]) {
         assert!(accounts[version.number].list.starts_with(&version.list), "read {version:?}");

@@ -1,0 +1,94 @@
+//! What a core does for the continuous backup, which is a crate above this one.
+
+use millpond_runtime::{GroupId, Offset, Runtime, rt::timeout};
+use std::{
+    cell::{Cell, RefCell},
+    time::Duration,
+};
+use tokio::sync::{Notify, watch};
+
+/// How long a deletion waits for the backup to save what it deletes.
+pub(crate) const DELETION_WAIT: Duration = Duration::from_secs(10);
+/// The arrivals that a core remembers. At that number, the older half is thinned out.
+const ARRIVALS_MAX: usize = 128 << 10;
+
+/// The time at which a leader appended a client's batch.
+#[derive(Clone, Copy, Debug)]
+pub struct Arrival {
+    /// The log.
+    pub group: GroupId,
+    /// The offset of the batch.
+    pub offset: Offset,
+    /// The cluster time, in milliseconds since 1970.
+    pub ms: i64,
+}
+
+/// The arrivals that are not backed up yet, and the requests for a cut.
+#[derive(Default)]
+pub struct BackupLink {
+    is_on: Cell<bool>,
+    arrivals: RefCell<Vec<Arrival>>,
+    /// The number of cuts that were requested.
+    requested: Cell<u64>,
+    request: Notify,
+    /// The requests that are served; `None` while this core makes no cuts.
+    served: watch::Sender<Option<u64>>,
+}
+
+impl BackupLink {
+    /// Whether the cluster has a continuous backup.
+    pub fn is_on(&self) -> bool {
+        self.is_on.get()
+    }
+
+    pub(crate) fn set_on(&self, is_on: bool) {
+        self.is_on.set(is_on);
+        if !is_on {
+            self.arrivals.take();
+        }
+    }
+
+    pub(crate) fn note_arrival(&self, arrival: Arrival) {
+        let mut all = self.arrivals.borrow_mut();
+        if all.len() >= ARRIVALS_MAX {
+            let mut index = 0;
+            all.retain(|_| {
+                index += 1;
+                index % 2 == 1 || index > ARRIVALS_MAX / 2
+            });
+        }
+        all.push(arrival);
+    }
+
+    /// Passes each arrival to `keep`, the oldest first, and forgets those that it refuses.
+    pub fn retain_arrivals(&self, keep: impl FnMut(&Arrival) -> bool) {
+        self.arrivals.borrow_mut().retain(keep);
+    }
+
+    /// Waits for a cut that begins after this call, if this core makes cuts, and for a bounded time.
+    pub async fn await_cut(&self, rt: &Runtime) {
+        self.requested.update(|count| count + 1);
+        let (own, mut served) = (self.requested.get(), self.served.subscribe());
+        self.request.notify_one();
+        let is_served = |served: &Option<u64>| served.is_none_or(|served| served >= own);
+        // A repository that is slow must not keep an operator from freeing space.
+        let _ = timeout(rt, DELETION_WAIT, served.wait_for(is_served)).await;
+    }
+
+    /// Returns the number of requests so far.
+    pub fn requests(&self) -> u64 {
+        self.requested.get()
+    }
+
+    /// Waits until there are more requests than `seen`.
+    pub async fn next_request(&self, seen: u64) {
+        while self.requests() <= seen {
+            self.request.notified().await;
+        }
+    }
+
+    /// Sets how many requests are served. With `None`, no request waits.
+    pub fn set_served(&self, requests: Option<u64>) {
+        self.served.send_replace(requests);
+    }
+}
