@@ -4,6 +4,7 @@ import { html, render, useEffect, useErrorBoundary, useRef, useState } from "./l
 import { call, events, useAction, useData } from "./lib/api.js";
 import { current, link } from "./lib/route.js";
 import { Button, Confirmation, Failure, Field, Title, submitted } from "./lib/ui.js";
+import { Backups } from "./pages/backups.js";
 import { Cluster } from "./pages/cluster.js";
 import { Collections } from "./pages/collections.js";
 import { Groups } from "./pages/groups.js";
@@ -24,6 +25,7 @@ const PAGES = [
   ["projections", "Projections", Projections],
   ["slow", "Slow queries", SlowQueries],
   ["cluster", "Cluster", Cluster],
+  ["backups", "Backups", Backups],
   ["users", "Users", Users],
 ];
 

@@ -3,6 +3,7 @@
 import datetime
 import json
 import zoneinfo
+from tempfile import TemporaryDirectory
 
 from browser import HEALTHY, chromium, console, expect
 from bson import Binary, Decimal128, Int64, ObjectId, encode
@@ -235,8 +236,20 @@ def dropped_collection_comes_back(ui):
     assert list(SHOP.saved.find()) == [{"_id": 1}]
 
 
+def backup_is_shown_and_restored(ui, directory):
+    ui.open("backups")
+    ui.sees("This cluster has no backup.")
+    cli("backup", "enable", f"{directory}/backup", "--key-file", f"{directory}/key")
+    ui.sees("Restorable to")
+    ui.act("Restore", {"Database, collection or topic": "shop.saved", "New name": "shop.copy"}, "Restore")
+    ui.sees("Nothing expires in shop.copy")
+    assert list(SHOP["copy"].find()) == [{"_id": 1}]
+    ui.click("Run a drill")
+    ui.sees("has passed")
+
+
 def everything():
-    with chromium() as browser, console(browser) as ui:
+    with chromium() as browser, console(browser) as ui, TemporaryDirectory() as directory:
         topics_are_created_changed_and_deleted(ui)
         records_are_found(ui)
         lag_is_explained_and_offsets_are_reset(ui)
@@ -244,6 +257,7 @@ def everything():
         documents_are_imported_indexed_and_exported(ui)
         projections_are_built_and_swapped(ui)
         dropped_collection_comes_back(ui)
+        backup_is_shown_and_restored(ui, directory)
         keyboard_reaches_the_pages(ui)
 
 
