@@ -15,8 +15,10 @@
 //! - [`orders`]: the documents and their checks
 //! - [`bookings`]: the transactions
 //! - [`statistics`]: the projections
+//! - [`backup`]: all of it again, after a restore
 //! - [`table`]: the final report
 
+mod backup;
 mod bookings;
 mod check;
 mod load;
@@ -152,7 +154,15 @@ async fn demonstrate(args: &DemoArgs, common: &Common) -> Result<Report> {
     let loaded = load(&mut cluster, &flights, args.partitions, &progress).await?;
     cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
     progress.print("Reading everything back and comparing it with the input");
-    let report = read_back(source, &flights, &loaded, args.partitions as u32, &progress).await?;
+    let mut report =
+        read_back(&source, &flights, &loaded, args.partitions as u32, &progress).await?;
+    cluster.check_nodes().await?;
+    let restored =
+        backup::restore_elsewhere((cluster, &loaded.patient), &spec, scratch.path(), &progress);
+    let (mut cluster, client, done) = restored.await.context("backing up and restoring")?;
+    let loaded = Loaded { client: client.clone(), patient: client, ..loaded };
+    let again = read_back(&source, &flights, &loaded, args.partitions as u32, &progress).await?;
+    report.add_restore(done, again);
     cluster.check_nodes().await?;
     drop(loaded);
     drop(cluster);
@@ -250,7 +260,7 @@ async fn kill(
 
 /// Replays in three ways, and checks each.
 async fn read_back(
-    source: Source,
+    source: &Source,
     flights: &[Flight],
     loaded: &Loaded,
     partitions: u32,
@@ -290,5 +300,5 @@ async fn read_back(
         reads.push((what, read, differences));
     }
     let orders = loaded.orders.read_back(&loaded.client).await.context("reading the orders")?;
-    Ok(Report::new(&source, flights, loaded, &reads, orders, verdicts))
+    Ok(Report::new(source, flights, loaded, &reads, orders, verdicts))
 }

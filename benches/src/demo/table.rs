@@ -34,8 +34,8 @@ pub(super) struct Report {
     recovery_s: f64,
     replays: Vec<ReplayRow>,
     orders: orders::Report,
-    /// Of the transactions and of the projections.
-    verdicts: [Verdict; 2],
+    /// Of the transactions, of the projections and of the restore.
+    verdicts: Vec<Verdict>,
     pub(super) differences: u64,
     listed: Vec<String>,
 }
@@ -108,8 +108,17 @@ impl Report {
                 + verdicts.iter().map(Verdict::differences).sum::<u64>(),
             listed: listed.chain(orders.listed.iter().cloned()).collect(),
             orders,
-            verdicts,
+            verdicts: verdicts.into(),
         }
+    }
+
+    /// Adds the result of the same checks after a restore.
+    pub(super) fn add_restore(&mut self, done: String, again: Self) {
+        let check =
+            "the records, documents, transactions and projections pass the same checks again";
+        self.verdicts.push(Verdict { done, checks: vec![(check, again.differences == 0)] });
+        self.differences += again.differences;
+        self.listed.extend(again.listed.iter().map(|line| format!("after the restore: {line}")));
     }
 
     /// The report for a reader who does not know Millpond yet: the result first, then what was
