@@ -9,7 +9,7 @@ use crate::{
     meta::Change,
     node_info::{from_wire, to_wire},
     remote::{handshake, hello, read_frame},
-    shared::{Identity, StartFailed},
+    shared::StartFailed,
 };
 use bytes::BytesMut;
 use millpond_metadata::catalog::{
@@ -37,9 +37,10 @@ const ROUNDS: usize = 60;
 /// Time after which startup continues even if the node has not caught up on metadata.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Describes this node with the ports it expects to bind. The disk generation is 0: a node that has
-/// registered one is initialized and does not join again.
-fn expected_node_info(config: &NodeConfig, identity: Option<Identity>, cores: usize) -> NodeInfo {
+/// Describes this node with the ports it expects to bind. `member` is its core, if it has an id.
+fn expected_node_info(config: &NodeConfig, member: Option<&Core>, cores: usize) -> NodeInfo {
+    let identity = member.map(|core| core.identity);
+    let generation = member.map(|core| core.shared.disk_generation()).unwrap_or_default();
     let base = u32::from(config.listen.port());
     let port = |core: u32| if base == 0 { 0 } else { (base + 1 + core).min(u32::from(u16::MAX)) };
     NodeInfo {
@@ -51,8 +52,8 @@ fn expected_node_info(config: &NodeConfig, identity: Option<Identity>, cores: us
         rack: config.rack.clone(),
         log_dirs: identity.map_or(cores as u32, |is| u32::from(is.log_dirs)),
         state: "in".into(),
-        disk_generation: 0,
-        start: 0,
+        disk_generation: generation.count,
+        start: generation.start,
         release: config.release.name.clone(),
         version_min: config.release.oldest.0,
         version_max: config.release.newest.0,
@@ -63,12 +64,13 @@ fn expected_node_info(config: &NodeConfig, identity: Option<Identity>, cores: us
 pub(super) async fn request_join(
     rt: &Runtime,
     config: &NodeConfig,
-    identity: Option<Identity>,
+    member: Option<&Core>,
     cores: usize,
 ) -> Result<JoinReply, StartFailed> {
+    let identity = member.map(|core| core.identity);
     let request = JoinCluster {
         is_forwarded: false,
-        node: Some(expected_node_info(config, identity, cores)),
+        node: Some(expected_node_info(config, member, cores)),
         cluster_id: identity.map_or_else(String::new, |identity| identity.cluster()),
         replaces: if identity.is_none() { config.replace.unwrap_or(0) } else { 0 },
     };
@@ -158,9 +160,22 @@ async fn try_join(
     frame.message().map_err(malformed)
 }
 
-/// Returns the valid nodes of a join response.
-pub(super) fn nodes_of(reply: &JoinReply) -> Vec<(u64, Node)> {
-    reply.nodes.iter().filter_map(|node| Some((node.node_id, from_wire(node).ok()?))).collect()
+/// Tells all cores the addresses in a join response, or in a new one if there is none.
+pub(super) async fn meet_peers(
+    core: &Rc<Core>,
+    joined: Option<JoinReply>,
+) -> Result<JoinReply, StartFailed> {
+    let reply = match joined {
+        Some(reply) => reply,
+        None => request_join(&core.rt, &core.config, Some(core), core.cores()).await?,
+    };
+    for id in core.core_ids() {
+        let nodes = reply.nodes.iter().filter_map(|it| Some((it.node_id, from_wire(it).ok()?)));
+        let nodes = Vec::from_iter(nodes);
+        // A core that has stopped fails the next step of the startup.
+        let _ = core.at(id, move |core| async move { core.peers.set(nodes, &core.log_dirs) }).await;
+    }
+    Ok(reply)
 }
 
 impl Core {

@@ -117,7 +117,8 @@ pub async fn load_catalog(
             "report this as a bug",
         )
     })?;
-    if log.state(META_GROUP).is_none() && initialized {
+    let is_new = log.state(META_GROUP).is_none();
+    if is_new && initialized {
         // Recreating it would yield a replica that has lost its votes and acknowledged entries, or
         // a second cluster with the same id.
         let advice = "put the journals back, or start with an empty data directory and take this \
@@ -128,28 +129,15 @@ pub async fn load_catalog(
             advice,
         ));
     }
-    if log.state(META_GROUP).is_none() && core.is_founder() {
+    if is_new && core.is_founder() {
         let make = async {
             log.synced(log.create_group(META_GROUP, group_config(&Catalog::meta_settings()))?).await
         };
         make.await
             .map_err(|e: LogError| StartFailed::new("cannot create the catalog", &e, e.advice()))?;
-    } else if log.state(META_GROUP).is_none() {
+    } else if is_new {
         // First start, or the previous one ended before the replica was created.
-        let reply = match joined {
-            Some(reply) => reply,
-            None => {
-                join::request_join(&core.rt, &core.config, Some(core.identity), core.cores())
-                    .await?
-            }
-        };
-        core.create_meta_replica(&reply)?;
-        for id in core.core_ids() {
-            let nodes = join::nodes_of(&reply);
-            // A stopped core is detected below.
-            let _ =
-                core.at(id, move |core| async move { core.peers.set(nodes, &core.log_dirs) }).await;
-        }
+        core.create_meta_replica(&join::meet_peers(core, joined).await?)?;
     } else if log.is_replica(META_GROUP)
         && let Some(driver) = core.log_dirs.driver(LogDirId(0))
     {
@@ -162,6 +150,10 @@ pub async fn load_catalog(
         catalog.apply(key, value).map(drop)
     })
     .await?;
+    if !is_new && !core.is_founder() && catalog.nodes().next().is_none() {
+        // The previous start ended before the replica had the address of any node.
+        join::meet_peers(core, None).await?;
+    }
     check_disk_generation(core, &catalog)?;
     identity::check_version(&core.config, catalog.version())?;
     identity::save_version(&core.rt, &core.config, catalog.version()).await;
