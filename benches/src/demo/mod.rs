@@ -160,7 +160,8 @@ async fn demonstrate(args: &DemoArgs, common: &Common) -> Result<Report> {
     let restored =
         backup::restore_elsewhere((cluster, &loaded.patient), &spec, scratch.path(), &progress);
     let (mut cluster, client, done) = restored.await.context("backing up and restoring")?;
-    let loaded = Loaded { client: client.clone(), patient: client, ..loaded };
+    let orders = loaded.orders.at(cluster.addresses());
+    let loaded = Loaded { client: client.clone(), patient: client, orders, ..loaded };
     let again = read_back(&source, &flights, &loaded, args.partitions as u32, &progress).await?;
     report.add_restore(done, again);
     cluster.check_nodes().await?;

@@ -104,6 +104,11 @@ pub(super) struct Written {
 }
 
 impl Written {
+    /// Returns the same writes, to be read from other servers.
+    pub(super) fn at(self, servers: Vec<String>) -> Self {
+        Self { servers, ..self }
+    }
+
     /// Reads the collection and its topic, and compares them with the writes and each other.
     pub(super) async fn read_back(&self, client: &Client) -> Result<Report> {
         let mut found = Vec::new();
