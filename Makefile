@@ -122,6 +122,10 @@ chaos-test: build ## Kill, pause, isolate and fill three servers under load (roo
 soak-test: setup build ## Run mixed work with quiet periods on three small nodes (root) [MINUTES=60]
 	unshare -m $(TARGET)/tools/python/bin/python server/tests/soak.py $(TARGET)/release/millpond $(TARGET) $(or $(MINUTES),60)
 
+backup-test: setup-test build ## Back up and restore far more than the memory holds, and report the costs [GIB=5]
+	PYTHONPATH=server/tests/harness/python $(TARGET)/tools/python/bin/python -B \
+		server/tests/backup/clients/large.py $(TARGET)/release/millpond $(TARGET) $(or $(GIB),5)
+
 release-data: setup build ## Write the data directory that later releases must read [NAME=version-N]
 	PYTHONPATH=server/tests/harness/python:server/tests/mongo/clients $(TARGET)/tools/python/bin/python -B \
 		server/tests/cluster/clients/data_directory.py write $(TARGET)/release/millpond \

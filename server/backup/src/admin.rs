@@ -13,7 +13,7 @@ use millpond_metadata::catalog::{
 use millpond_node::Core;
 use millpond_partition::failure::internal;
 use millpond_repository::{
-    Error, Repository,
+    Error, Repository, show_time,
     status::{BackupStatus, Status},
 };
 use millpond_runtime::{CoreId, LocalBoxFuture, NodeId, Rt};
@@ -24,6 +24,9 @@ use std::{rc::Rc, time::Duration};
 /// The attempts to reach the leader of the catalog, and the pause between them.
 const ATTEMPTS: usize = 50;
 const RETRY: Duration = Duration::from_millis(200);
+
+const DAY_MS: i64 = 86_400_000;
+const DEFAULT_KEEP_MS: i64 = 14 * DAY_MS;
 
 /// The status after an operation.
 pub type Outcome<'a> = LocalBoxFuture<'a, Result<Status, Failure>>;
@@ -51,11 +54,30 @@ impl<'a> Backups<'a> {
     }
 
     /// Turns the backup on, or changes its settings. Creates the repository if there is none.
-    pub fn enable(self, settings: Backup) -> Outcome<'a> {
+    ///
+    /// A setting that is `None` stays as it is, or as the repository last had it.
+    pub fn enable(
+        self,
+        location: Location,
+        keep_ms: Option<i64>,
+        drill_every_ms: Option<i64>,
+    ) -> Outcome<'a> {
         Box::pin(async move {
-            let (core, Location { url, key }) = (self.0, &settings.location);
+            let (core, Location { url, key }) = (self.0, &location);
             let objects = objects(core, url).map_err(failure)?;
-            Repository::create(objects, key, core.identity.cluster_id).await.map_err(failure)?;
+            let repository = Repository::create(objects, key, core.identity.cluster_id).await;
+            let manifest = repository.map_err(failure)?.load().await.map_err(failure)?;
+            core.catch_up().await?;
+            let present = core.catalog.borrow().backup().cloned();
+            let last_keep_ms = Some(manifest.keep_ms).filter(|ms| *ms > 0);
+            let kept = |of: fn(&Backup) -> i64| present.as_ref().map(of);
+            let settings = Backup {
+                keep_ms: (keep_ms.or(kept(|it| it.keep_ms).max(last_keep_ms)))
+                    .unwrap_or(DEFAULT_KEEP_MS),
+                drill_every_ms: drill_every_ms.or(kept(|it| it.drill_every_ms)).unwrap_or(DAY_MS),
+                session: core.rt.rand(),
+                location,
+            };
             self.send(Request::Configure(Some(settings))).await
         })
     }
@@ -89,7 +111,17 @@ impl<'a> Backups<'a> {
             }
             if own.as_ref() == Some(&request.location) {
                 // The time to restore may be later than the last cut.
-                self.cut().await?;
+                let asked_ms = self.status().await?.now_ms;
+                let BackupStatus { last_ms, problem, .. } =
+                    self.cut().await?.backup.unwrap_or_default();
+                let wants_latest = request.time_ms.is_none() && !request.allows_incomplete;
+                if let Some(last_ms) = last_ms.filter(|ms| wants_latest && *ms < asked_ms) {
+                    let problem = problem.unwrap_or_else(|| "it is still uploading".into());
+                    return Err(failure(Error::Refused(format!(
+                        "the backup reaches only to {} ({problem}): name that time, try again later, or accept an incomplete restore",
+                        show_time(last_ms)
+                    ))));
+                }
             }
             let repository = open(core, &request.location).await.map_err(failure)?;
             let restore = plan::prepare(core, &repository, request).await.map_err(failure)?;
@@ -146,7 +178,12 @@ async fn execute(core: Rc<Core>, request: Request) -> Result<Status, Failure> {
     let running = core.catalog.borrow().restore().filter(|it| it.is_running()).cloned();
     match (request, running) {
         (Request::Status, _) => {}
-        (Request::Configure(settings), _) => {
+        (Request::Configure(mut settings), _) => {
+            if let Some((new, old)) = settings.as_mut().zip(core.catalog.borrow().backup())
+                && new.location == old.location
+            {
+                new.session = old.session;
+            }
             change(&core, BackupChange::Configure(settings)).await.map(drop)?
         }
         (Request::Cut | Request::Drill, _) if !core.backup.is_on() => {

@@ -34,7 +34,9 @@ async fn execute(core: Rc<Core>, step: Step) -> Reply {
         Step::Settle(time_ms) => round::settle(&core, time_ms).await,
         Step::Mark => round::mark(&core),
         Step::Confirm(time_ms, silent) => round::confirm(&core, time_ms, &silent).await,
-        Step::Upload { id, cut, tasks } => upload::poll(&core, id, cut, tasks).await,
+        Step::Upload { id, session, cut, tasks } => {
+            upload::poll(&core, id, (session, cut), tasks).await
+        }
         Step::Release(pins) => round::release(&core, pins).await,
         Step::Fill(job, logs) => fill::poll(&core, job, logs),
     }

@@ -1,7 +1,7 @@
 //! Compares a restored log with the log that it was taken from, record by record.
 
 use crate::{
-    local::unavailable,
+    local::{name_of, unavailable},
     replay::{Replay, is_restored, records_of},
 };
 use millpond_batch::{Header, Record};
@@ -59,14 +59,13 @@ impl Original<'_> {
 pub(crate) async fn compare(core: &Core, partition: &Partition, mut replay: Replay) -> Result<u64> {
     let mut original = Original { partition, next: Offset(replay.start), read: VecDeque::new() };
     let differ = |offset: u64, how: &str| {
-        let catalog = core.catalog.borrow();
-        let name =
-            catalog.partition_of(partition.group).map(|(it, n)| format!("{}-{n}", it.label()));
-        Err(Error::Refused(format!("offset {offset} of {} {how}", name.unwrap_or_default())))
+        Err(Error::Refused(format!("offset {offset} of {} {how}", name_of(core, partition.group))))
     };
     let mut equal = 0;
     while let Some(batches) = replay.next().await? {
-        let is_due = |record: &Record| replay.first_late.is_none_or(|late| record.offset < late);
+        let is_due = |record: &Record| {
+            (replay.compacted_end..replay.first_late.unwrap_or(u64::MAX)).contains(&record.offset)
+        };
         for batch in batches {
             for restored in records_of(&batch.freeze())? {
                 let mut found = original.next_before(restored.offset + 1).await?;

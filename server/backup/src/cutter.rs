@@ -4,7 +4,7 @@ use crate::{
     calls::{self, broadcast, on_nodes},
     draft::{self, Draft, Survey},
     drill,
-    local::{compute, local, of_failure, open, unavailable},
+    local::{compute, local, name_of, of_failure, open},
     messages::{Reply, Step, Upload},
     round::{SETTLE_WAIT, SHORT_WAIT},
     status,
@@ -13,7 +13,8 @@ use futures_lite::future::or;
 use millpond_metadata::catalog::{Backup, Hold};
 use millpond_node::Core;
 use millpond_repository::{
-    Cut, Drill, Error, Manifest, Merged, ObjectId, Repository, Result, garbage, merge, plan_merge,
+    Cut, Drill, Error, Manifest, Merged, ObjectId, Repository, Result, Unchecked, garbage, merge,
+    plan_merge,
 };
 use millpond_runtime::{GroupId, Nanos, NodeId, Rt};
 use std::{
@@ -37,6 +38,9 @@ const CHECKPOINT_CUTS: u64 = 120;
 /// How long an object stays after the last cut that needed it, for readers of that cut.
 const GRACE_NS: Nanos = 600_000_000_000;
 
+/// While uploads fail, a cut is written only if so much time expires with it.
+const EXPIRY_STEP_MS: i64 = 600_000;
+
 /// A repository and its state.
 #[derive(Clone)]
 struct Loaded {
@@ -44,12 +48,14 @@ struct Loaded {
     manifest: Rc<Manifest>,
 }
 
-/// The result of a cut that was written.
+/// The result of an attempt at a cut.
 struct Outcome {
     /// Why it is not complete.
     problem: Option<String>,
     /// Whether more is to be uploaded at once.
     is_behind: bool,
+    /// Whether the repository has accepted none of the uploads.
+    has_failed: bool,
 }
 
 pub(crate) struct Cutter<'a> {
@@ -60,6 +66,8 @@ pub(crate) struct Cutter<'a> {
     /// What the next cut takes over.
     merged: RefCell<Vec<Merged>>,
     drill: RefCell<Option<Drill>>,
+    /// The objects that merges cannot read, with the reasons.
+    unreadable: RefCell<BTreeMap<String, Error>>,
 }
 
 impl<'a> Cutter<'a> {
@@ -70,6 +78,7 @@ impl<'a> Cutter<'a> {
             loaded: <_>::default(),
             merged: <_>::default(),
             drill: <_>::default(),
+            unreadable: <_>::default(),
         }
     }
 
@@ -91,18 +100,18 @@ impl<'a> Cutter<'a> {
                 Ok(outcome) => outcome.problem.clone(),
                 Err(error) => Some(error.to_string()),
             };
-            if let Some(problem) =
-                problem.as_ref().filter(|_| outcome.is_err() && !status.is_failing)
-            {
+            let has_failed = outcome.as_ref().map_or(true, |it| it.has_failed);
+            if let Some(problem) = problem.as_ref().filter(|_| has_failed && !status.is_failing) {
                 tracing::warn!(problem, "the backup fails, and will be retried");
             }
-            (status.is_failing, status.problem) = (outcome.is_err(), problem);
+            (status.is_failing, status.problem) = (has_failed, problem);
+            status.damage = self.unreadable.borrow().values().next().map(Error::to_string);
             if let Some(loaded) = &*self.loaded.borrow() {
                 status::describe(&mut status, &loaded.manifest, &core.catalog.borrow());
             }
             status::publish(&status, core, &local.backup);
             match outcome {
-                Ok(Outcome { problem: None, is_behind }) => {
+                Ok(Outcome { problem: None, is_behind, .. }) => {
                     core.backup.set_served(Some(requests));
                     let spent = Duration::from_nanos(core.rt.mono() - began);
                     let rest =
@@ -134,11 +143,15 @@ impl<'a> Cutter<'a> {
     async fn try_cut(&self) -> Result<Outcome> {
         let (core, Loaded { repository, manifest }) = (self.core, self.load().await?);
         let (survey, nodes, leaders) = self.survey().await?;
-        let mut draft = Draft::new(&manifest, &survey, self.settings.keep_ms);
+        let mut draft = Draft::new(&manifest, &survey, self.settings);
         let uploads = self.upload(manifest.cut + 1, draft.uploads(), &leaders).await;
         let made_progress = uploads.uploaded.iter().any(|it| !it.change.0.extents.is_empty());
-        if let Some(problem) = uploads.problem.as_ref().filter(|_| !made_progress) {
-            return Err(unavailable(problem));
+        let (has_failed, now_ms) =
+            (uploads.problem.is_some() && !made_progress, core.clock.expiry_ms());
+        // A full repository gets room when old times expire.
+        if has_failed && draft.first_ms(now_ms) - manifest.first_ms < EXPIRY_STEP_MS {
+            self.loaded.replace(Some(Loaded { repository, manifest }));
+            return Ok(Outcome { problem: uploads.problem, is_behind: false, has_failed });
         }
         uploads.uploaded.into_iter().for_each(|uploaded| draft.record(uploaded));
         // The merges stay in their place until the cut is written, so that none is made twice.
@@ -148,8 +161,7 @@ impl<'a> Cutter<'a> {
         let problem = draft
             .obstacle()
             .map(|group| uploads.problem.unwrap_or_else(|| self.describe(&survey, group)));
-        let mut cut =
-            draft.finish(core.clock.expiry_ms().map(|ms| ms.saturating_sub(self.settings.keep_ms)));
+        let mut cut = draft.finish(now_ms);
         let drill = self.drill.borrow().clone();
         cut.drill = drill.clone().or(cut.drill);
 
@@ -162,7 +174,7 @@ impl<'a> Cutter<'a> {
         let pins = draft::pins(&manifest);
         self.loaded.replace(Some(Loaded { repository, manifest }));
         broadcast(core, nodes, Step::Release(pins), SHORT_WAIT).await;
-        Ok(Outcome { problem, is_behind })
+        Ok(Outcome { problem, is_behind, has_failed })
     }
 
     async fn load(&self) -> Result<Loaded> {
@@ -193,12 +205,11 @@ impl<'a> Cutter<'a> {
         let closed = ask(all.clone(), Step::Close(time_ms), SHORT_WAIT).await;
         // A log that is created from now on has only later times.
         core.catch_up().await.map_err(of_failure)?;
-        let mut survey = Survey { time_ms, ..Survey::default() };
+        let groups_end = core.catalog.borrow().groups_end();
+        let mut survey = Survey { time_ms, groups_end, ..Survey::default() };
         for topic in core.catalog.borrow().topics() {
-            let groups = topic.partitions.iter().map(|partition| partition.group);
-            survey.groups_end = groups.clone().fold(survey.groups_end, |end, it| end.max(it.0 + 1));
             if core.catalog.borrow().hold_of(topic) != Hold::Locked {
-                survey.required.extend(groups);
+                survey.required.extend(topic.partitions.iter().map(|partition| partition.group));
             }
         }
         let settled = ask(nodes_of(&closed), Step::Settle(time_ms), SETTLE_WAIT).await;
@@ -246,8 +257,9 @@ impl<'a> Cutter<'a> {
         let (id, until, mut result) =
             (core.rt.rand(), core.rt.mono() + UPLOAD_NS, Reply::default());
         while !waiting.is_empty() && core.rt.mono() < until {
-            let steps =
-                waiting.into_iter().map(|(node, tasks)| (node, Step::Upload { id, cut, tasks }));
+            let steps = waiting.into_iter().map(|(node, tasks)| {
+                (node, Step::Upload { id, session: self.settings.session, cut, tasks })
+            });
             let replies = on_nodes(core, Vec::from_iter(steps), 2 * SHORT_WAIT).await;
             waiting = BTreeMap::new();
             for (node, reply) in replies {
@@ -279,8 +291,6 @@ impl<'a> Cutter<'a> {
 
     /// Says why a log keeps a cut from being complete.
     fn describe(&self, survey: &Survey, group: GroupId) -> String {
-        let catalog = self.core.catalog.borrow();
-        let name = catalog.partition_of(group).map(|(topic, n)| format!("{}-{n}", topic.label()));
         let why = match (survey.marks.contains_key(&group), survey.covered.contains(&group)) {
             (false, _) => "has no leader that responds",
             (true, false) => {
@@ -288,7 +298,7 @@ impl<'a> Cutter<'a> {
             }
             (true, true) => "is still being uploaded",
         };
-        format!("{} {why}", name.unwrap_or_default())
+        format!("{} {why}", name_of(self.core, group))
     }
 
     /// Merges extents, and deletes the objects that were already garbage a while ago.
@@ -305,15 +315,24 @@ impl<'a> Cutter<'a> {
                         repository.objects.delete(name).await?;
                     }
                     (doomed, next_sweep) = (found, rt.mono() + GRACE_NS);
+                    // The operator may have put them back.
+                    self.unreadable.take();
                 }
-                let merges = plan_merge(&manifest);
+                let merges =
+                    plan_merge(&manifest, &self.unreadable.borrow().keys().cloned().collect());
                 if !merges.is_empty() {
                     let object = ObjectId { cut: manifest.cut + 1, nonce: rt.rand(), bytes: 0 };
-                    self.merged.replace(merge(&repository, object, merges).await?);
+                    let check =
+                        async |it: Unchecked| compute(rt, it.bytes(), || it.check()).await?;
+                    self.merged.replace(merge(&repository, object, merges, check).await?);
                 }
                 Ok::<_, Error>(())
             };
-            if let Err(error) = work.await {
+            let Err(error) = work.await else { continue };
+            if let Error::Missing(name) | Error::Damaged { name, .. } = &error {
+                tracing::error!(%error, "the repository of the backup is damaged");
+                self.unreadable.borrow_mut().insert(name.clone(), error);
+            } else {
                 tracing::debug!(%error, "failed to maintain the repository");
             }
         }

@@ -1,6 +1,7 @@
 //! Decides a cut: what to upload, whether it is complete, and what expires. No I/O.
 
 use crate::messages::{Encoded, Mark, Upload, Uploaded};
+use millpond_metadata::catalog::Backup;
 use millpond_repository::{Cut, Generation, Manifest, Merged, Point};
 use millpond_runtime::{GroupId, Offset};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,14 +32,15 @@ pub(crate) struct Survey {
 pub(crate) struct Draft<'a> {
     manifest: &'a Manifest,
     survey: &'a Survey,
+    settings: &'a Backup,
     /// By group and number.
     changes: BTreeMap<(u64, u64), Generation>,
 }
 
 impl<'a> Draft<'a> {
     /// Ends the generations that cannot grow, and begins those that are due.
-    pub(crate) fn new(manifest: &'a Manifest, survey: &'a Survey, keep_ms: i64) -> Self {
-        let mut draft = Self { manifest, survey, changes: BTreeMap::new() };
+    pub(crate) fn new(manifest: &'a Manifest, survey: &'a Survey, settings: &'a Backup) -> Self {
+        let mut draft = Self { manifest, survey, settings, changes: BTreeMap::new() };
         for old in manifest.generations().filter(|it| it.until_ms.is_none()) {
             let group = GroupId(old.group);
             let is_lost = |mark: &Mark| {
@@ -53,7 +55,7 @@ impl<'a> Draft<'a> {
         }
         for mark in survey.marks.values() {
             let is_bloated = |old: &Generation| {
-                survey.time_ms - old.began_ms >= REBASE_MS.min(keep_ms / 2)
+                survey.time_ms - old.began_ms >= REBASE_MS.min(settings.keep_ms / 2)
                     && old.first_point > 0
                     && mark
                         .compacted_bytes
@@ -99,7 +101,8 @@ impl<'a> Draft<'a> {
 
     fn close(&mut self, change: Generation) {
         let until_ms = Some(self.manifest.last_point().map_or(0, |point| point.time_ms));
-        self.put(Generation { until_ms, is_removed: change.first_point == 0, ..change });
+        let ended_ms = self.survey.time_ms;
+        self.put(Generation { until_ms, ended_ms, is_removed: change.first_point == 0, ..change });
     }
 
     /// Returns the heads of the generations of a log that still grow, the oldest first.
@@ -154,17 +157,27 @@ impl<'a> Draft<'a> {
         self.survey.required.iter().copied().find(|group| self.whole(*group).is_none())
     }
 
-    /// Returns the cut. If it is complete, the times before `horizon_ms` expire.
-    pub(crate) fn finish(mut self, horizon_ms: Option<i64>) -> Cut {
+    /// Returns the earliest time that is kept at `now_ms`. The last complete cut always is.
+    pub(crate) fn first_ms(&self, now_ms: Option<i64>) -> i64 {
+        let last_ms = self.manifest.last_point().map_or(0, |point| point.time_ms);
+        let last_ms = if self.obstacle().is_none() { self.survey.time_ms } else { last_ms };
+        let horizon_ms = now_ms.map_or(0, |ms| ms.saturating_sub(self.settings.keep_ms));
+        match self.manifest.first_ms {
+            0 => last_ms,
+            first_ms => first_ms.max(horizon_ms).min(last_ms),
+        }
+    }
+
+    /// Returns the cut, without what has expired at `now_ms`.
+    pub(crate) fn finish(mut self, now_ms: Option<i64>) -> Cut {
+        let Backup { keep_ms, session, .. } = *self.settings;
         let (number, &Survey { time_ms, groups_end, .. }) = (self.number(), self.survey);
-        let (mut first_ms, mut points) = (self.manifest.first_ms, Vec::new());
+        let (first_ms, mut points) = (self.first_ms(now_ms), Vec::new());
         if self.obstacle().is_none() {
             self.hand_over();
-            points.push(Point { cut: number, time_ms, groups_end });
-            first_ms = if first_ms == 0 { time_ms } else { first_ms.max(horizon_ms.unwrap_or(0)) };
-            first_ms = first_ms.min(time_ms);
-            self.expire(first_ms);
+            points.push(Point { cut: number, time_ms, groups_end, session });
         }
+        self.expire(first_ms);
         Cut {
             number,
             checkpoint: self.manifest.checkpoint,
@@ -173,6 +186,8 @@ impl<'a> Draft<'a> {
             points,
             generations: self.changes.into_values().collect(),
             drill: self.manifest.drill.clone(),
+            keep_ms,
+            is_copy: false,
         }
     }
 

@@ -47,8 +47,9 @@ fn follow(
 ) {
     let catalog = core.catalog.borrow();
     let wanted = term.zip(catalog.backup().cloned());
-    if backup.as_ref().map(|(known, _)| known) != wanted.as_ref() {
-        core.backup.set_served(None);
+    if wanted.is_none() || backup.as_ref().map(|(known, _)| known) != wanted.as_ref() {
+        // A deletion also waits on a new leader that has not begun its cuts yet.
+        core.backup.set_served(catalog.backup().map(|_| 0));
         core.counters.borrow_mut().backup = None;
         local(core).backup.take();
     }

@@ -4,7 +4,7 @@
 
 use crate::{
     compare::compare,
-    local::{open, unavailable},
+    local::{name_of, open, unavailable},
     messages::{Fill, Filled, Job, Reply},
     replay::{Replay, build, unreadable},
 };
@@ -15,7 +15,7 @@ use millpond_log::{DiskUse, LogError};
 use millpond_metadata::catalog::{Hold, Location};
 use millpond_node::Core;
 use millpond_partition::{CAPACITY_WAIT, NodeError, Partition, empty_batch};
-use millpond_repository::{Error, Manifest, Moment, Repository, Result};
+use millpond_repository::{Error, Manifest, Moment, Repository, Result, show_time};
 use millpond_runtime::{GroupId, Offset, Rt, SchedulingClass, Term, rt::timeout};
 use millpond_shard::{
     CommitTime,
@@ -159,7 +159,7 @@ impl Work {
         };
         let repository = open(core, &location).await.map_err(on_node)?;
         let (manifest, _) = repository.load_readable().await?;
-        let moment = Moment { cut: self.job.cut, ..manifest.moment(Some(self.job.time_ms), true)? };
+        let moment = manifest.moment_until(self.job.time_ms, self.job.cut)?;
         Ok(Rc::clone(known.insert(Rc::new(Source { repository, manifest, moment }))))
     }
 
@@ -188,6 +188,15 @@ impl Work {
         }
         let writer = Writer { core, partition: &partition, term };
         while let Some(batches) = replay.next().await? {
+            if replay.is_in_doubt
+                && self.job.is_exact
+                && let Some(around) = source.manifest.points_around(self.job.time_ms)
+            {
+                let (name, [before, after]) = (name_of(core, group), around.map(show_time));
+                return Err(Error::Refused(format!(
+                    "{name} has commit times from a clock that was ahead: choose {before} or {after}, or accept an incomplete restore"
+                )));
+            }
             for batch in batches {
                 writer.append(batch).await?;
             }

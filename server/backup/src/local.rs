@@ -4,7 +4,7 @@ use crate::status::Progress;
 use millpond_metadata::catalog::{BackupChange, Location};
 use millpond_node::{Core, meta::Change};
 use millpond_repository::{Error, Objects, Repository, Result, status::BackupStatus};
-use millpond_runtime::{Rt, Runtime};
+use millpond_runtime::{GroupId, Rt, Runtime};
 use millpond_wire::messages::{Code, Failure};
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -85,4 +85,13 @@ pub(crate) async fn change(core: &Rc<Core>, change: BackupChange) -> Result<bool
     let changed = core.change(Change::Backup(Box::new(change))).await?.changed;
     local(core).changed.notify_one();
     Ok(changed)
+}
+
+/// Returns the topic and the number of a partition, for a message.
+pub(crate) fn name_of(core: &Core, group: GroupId) -> String {
+    let catalog = core.catalog.borrow();
+    catalog
+        .partition_of(group)
+        .map(|(topic, n)| format!("{}-{n}", topic.label()))
+        .unwrap_or_default()
 }

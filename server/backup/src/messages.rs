@@ -32,8 +32,9 @@ pub(crate) enum Step {
     Mark,
     /// Reports those that it has led throughout, and the terms of the others. These nodes are silent.
     Confirm(i64, Vec<NodeId>),
-    /// Begins the upload with this id for a cut, unless it has begun, and reports on it.
-    Upload { id: u64, cut: u64, tasks: Vec<Upload> },
+    /// Begins the upload with this id for a cut of this session, unless it has begun, and reports
+    /// on it.
+    Upload { id: u64, session: u64, cut: u64, tasks: Vec<Upload> },
     /// Lets the logs remove what precedes these offsets.
     Release(Vec<(GroupId, Offset)>),
     /// Works on those of the logs that it leads, and reports on them. Without logs, ends the job.
@@ -111,6 +112,8 @@ pub(crate) struct Job {
     pub(crate) time_ms: i64,
     pub(crate) cut: u64,
     pub(crate) started_ms: i64,
+    /// Whether it fails if it cannot tell which changes came after its time.
+    pub(crate) is_exact: bool,
 }
 
 /// One log of a job.
@@ -155,7 +158,7 @@ proto_enums! {
     Call { 1 => Cores(1: step), 2 => Admin(1: request), 3 => Offsets(1: offsets) }
     Step {
         1 => Close(1: time_ms), 2 => Settle(1: time_ms), 3 => Mark,
-        4 => Confirm(1: time_ms, 2: silent), 5 => Upload { 1: id, 2: cut, 3: tasks },
+        4 => Confirm(1: time_ms, 2: silent), 5 => Upload { 1: id, 2: cut, 3: tasks, 4: session },
         6 => Release(1: pins), 7 => Fill(1: job, 2: logs),
     }
 }
@@ -168,7 +171,7 @@ proto_structs! {
     Mark { 1: group, 2: term, 3: time_ms, 4: start, 5: end, 6: compacted_bytes, 7: gaps }
     Upload { 1: head, 2: mark, 3: after_ms }
     Uploaded { 1: change, 2: is_broken }
-    Job { 1: id, 2: is_drill, 3: time_ms, 4: cut, 5: started_ms }
+    Job { 1: id, 2: is_drill, 3: time_ms, 4: cut, 5: started_ms, 6: is_exact }
     Fill { 1: group, 2: source, 3: consumed, 4: next_offset }
     Filled { 1: group, 2: is_done, 3: bytes, 4: records }
 }

@@ -2,20 +2,28 @@
 
 use crate::replay::{Blocks, is_late, records_of};
 use bytes::Bytes;
+use millpond_bson::DocumentBuilder;
 use millpond_coordinator::CommittedOffset;
 use millpond_metadata::catalog::{
-    Catalog, Collection, Hold, META_GROUP, Namespace, OFFSETS, Restore, RestoreRequest,
+    Catalog, Collection, Fate, Hold, META_GROUP, Namespace, OFFSETS, Restore, RestoreRequest,
     RestoreState, Topic, is_hidden, names,
 };
 use millpond_node::Core;
 use millpond_repository::{Error, Generation, Manifest, Moment, Repository, Result, show_time};
-use millpond_router::{Caller, EVENT_CARRIER, OFFSET_LOCKS};
+use millpond_router::{Caller, EVENT_CARRIER, OFFSET_LOCKS, options_of};
 use millpond_runtime::{GroupId, Rt};
 use millpond_wire::messages::Position;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-/// Collections that have vanished within this time count as dropped with their database.
+/// Collections that are dropped one after the other, at most so far apart, count as one drop.
 const ONE_DROP_MS: i64 = 10_000;
+/// A deletion follows the cut that it has waited for within this time.
+const DELETION_MS: i64 = 5_000;
+/// The databases that nothing is restored into under another name.
+const RESERVED: [&str; 4] = ["admin", "config", "local", "_topics"];
 /// The names that a message lists.
 const NAMED_MAX: usize = 5;
 
@@ -37,6 +45,8 @@ pub(crate) struct Plan {
     pub(crate) topics: Vec<Planned>,
     /// The committed offsets of each group in these topics.
     pub(crate) offsets: BTreeMap<String, Vec<Position>>,
+    /// By the old name and the partition: the offset up to which groups had consumed it.
+    pub(crate) consumed: BTreeMap<(String, u32), u64>,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -48,8 +58,42 @@ pub(crate) struct Planner<'a> {
     pub(crate) request: &'a RestoreRequest,
 }
 
-/// A catalog, and the topics of the request that were last to lose their names, with the times.
-type Replayed = (Catalog, Vec<(i64, Topic)>);
+/// A topic of the request that has lost its name.
+struct Vanished {
+    time_ms: i64,
+    topic: Topic,
+    /// Whether it went with others in one change.
+    is_one_of_many: bool,
+}
+
+/// The last topics of the request to lose their names.
+#[derive(Default)]
+struct Drops {
+    last: Vec<Vanished>,
+    /// Those that had gone before that.
+    earlier: Vec<Vanished>,
+}
+
+impl Drops {
+    /// Notes the topics of one change. `ends_database` if that was `dropDatabase`.
+    fn add(&mut self, time_ms: i64, topics: Vec<Topic>, ends_database: bool) {
+        let has_paused = self.last.last().is_some_and(|it| it.time_ms < time_ms - ONE_DROP_MS);
+        let is_apart = |it: &mut Vanished| has_paused || ends_database && !it.is_one_of_many;
+        let apart = Vec::from_iter(self.last.extract_if(.., is_apart));
+        if !apart.is_empty() {
+            self.earlier = apart;
+        }
+        let is_one_of_many = topics.len() > 1;
+        for topic in topics {
+            let group = |of: &Topic| of.partitions.first().map(|it| it.group);
+            let is_other =
+                |it: &Vanished| it.topic.name != topic.name && group(&it.topic) != group(&topic);
+            self.last.retain(is_other);
+            self.earlier.retain(is_other);
+            self.last.push(Vanished { time_ms, topic, is_one_of_many });
+        }
+    }
+}
 
 /// Checks a request, and returns the restore that fulfils it.
 pub(crate) async fn prepare(
@@ -57,7 +101,7 @@ pub(crate) async fn prepare(
     repository: &Repository,
     request: RestoreRequest,
 ) -> Result<Restore> {
-    let (manifest, damage) = repository.load_readable().await?;
+    let (manifest, damage) = repository.inspect().await?;
     let planner = Planner { core, repository, manifest: &manifest, request: &request };
     let mut moment = match (manifest.moment(request.time_ms, request.allows_incomplete), damage) {
         // The cuts after the damage might have had a later time.
@@ -107,16 +151,38 @@ fn some_of(names: &[String]) -> String {
     names[..names.len() - more].join(", ") + &rest
 }
 
+fn is_projection(topic: &Topic) -> bool {
+    millpond_projections::restored_options(topic, |_| None).is_some()
+}
+
+/// Returns the end of the name, such as `.v1`, if `results` is a version of this projection.
+fn version_of(projection: &Namespace, results: &Namespace) -> Option<String> {
+    let number: u32 =
+        results.as_str().strip_prefix(projection.as_str())?.strip_prefix(".v")?.parse().ok()?;
+    Some(format!(".v{number}"))
+}
+
+/// Returns the collection that a view reads.
+fn view_on(topic: &Topic) -> Option<Namespace> {
+    let view = topic.collection.as_ref()?;
+    Namespace::new(view.namespace.database(), options_of(view).get("viewOn")?.as_str()?).ok()
+}
+
 impl Planner<'_> {
     pub(crate) async fn plan(&self, moment: &Moment) -> Result<Plan> {
         let mut lacking = Vec::new();
         let meta = self.generation(META_GROUP, "the catalog", moment, &mut lacking)?;
         let meta =
             meta.ok_or_else(|| Error::Refused("the repository has no catalog yet".into()))?;
-        let (catalog, vanished) = self.catalog(meta, moment).await?;
-        let mut sources = self.select(&catalog);
+        let (catalog, drops) = self.catalog(meta, moment).await?;
+        let (mut sources, mut warnings) = (self.select(&catalog), Vec::new());
         if sources.is_empty() && self.request.time_ms.is_none() {
-            sources = vanished.into_iter().map(|(_, topic)| topic).collect();
+            sources = drops.last.iter().map(|it| it.topic.clone()).collect();
+            if let Some(first) = drops.earlier.first() {
+                let names = Vec::from_iter(drops.earlier.iter().map(|it| it.topic.name.clone()));
+                let (names, time) = (some_of(&names), show_time(first.time_ms - 1));
+                warnings.push(format!("this leaves out what was dropped earlier, {names}: restore that by its name, or the time {time}"));
+            }
         }
         if let Some(name) = self.request.name.as_ref().filter(|_| sources.is_empty()) {
             let time = show_time(moment.time_ms);
@@ -125,32 +191,81 @@ impl Planner<'_> {
             )));
         }
         sources.sort_by_key(|topic| topic.topic_id);
-        let (mut topics, mut warnings) = (Vec::new(), Vec::new());
+        let mut topics = Vec::new();
         for source in sources {
-            let mut logs = Vec::new();
+            let (mut logs, gone) =
+                (Vec::new(), drops.last.iter().find(|it| it.topic.topic_id == source.topic_id));
             for (number, partition) in source.partitions.iter().enumerate() {
                 let name = format!("{}-{number}", source.name);
-                let found = self.generation(partition.group, &name, moment, &mut lacking)?;
+                let moment =
+                    gone.map_or(*moment, |it| self.last_moment(partition.group, it, moment));
+                let found = self.generation(partition.group, &name, &moment, &mut lacking)?;
                 logs.push(found.map(|it| (it.group, it.number)));
             }
             topics.push(Planned { target: self.target(&source)?, source, logs });
         }
-        let offsets = self.offsets(&catalog, &topics, moment, &mut lacking).await?;
+        let mut offsets = self.offsets(&catalog, &topics, moment, &mut lacking).await?;
+        let consumed = self.consumed(&topics, &offsets, moment);
+        let kept = topics.iter().filter(|it| it.source.name == it.target.name);
+        let kept = BTreeSet::from_iter(kept.map(|it| &it.source.name));
+        offsets.values_mut().for_each(|all| all.retain(|it| kept.contains(&it.topic)));
+        if self.manifest.pause_at(moment.time_ms).is_some() {
+            warnings.push("the backup was off at that time: topics may have later records".into());
+        }
+        if let [Planned { source, .. }] = &topics[..]
+            && let Some(read) = view_on(source)
+        {
+            warnings.push(format!(
+                "{} is a view, and shows what {read} has now: restore that too",
+                source.name
+            ));
+        }
         if self.manifest.last_point().is_none_or(|last| last.cut < moment.cut) {
             warnings.push("the time is beyond the last complete cut: transactions may be partial, and records missing".into());
         }
         if !lacking.is_empty() {
             warnings.push(format!("records may be missing from {}", some_of(&lacking)));
         }
-        let is_projection =
-            |it: &Planned| millpond_projections::restored_options(&it.source, |_| None).is_some();
-        if self.request.name.is_some() && topics.iter().any(is_projection) {
+        if self.request.name.is_some() && topics.iter().any(|it| is_projection(&it.source)) {
             warnings.push(
                 "projections have their results, but run only after a restore of the whole cluster"
                     .into(),
             );
         }
-        Ok(Plan { catalog, topics, offsets, warnings })
+        Ok(Plan { catalog, topics, offsets, consumed, warnings })
+    }
+
+    /// Returns the moment whose generation has all of a log that has lost its name.
+    fn last_moment(&self, GroupId(group): GroupId, gone: &Vanished, of: &Moment) -> Moment {
+        // A collection is purged after its drop, so the cut for that follows the drop.
+        let needed_ms =
+            gone.time_ms - if gone.topic.collection.is_some() { 0 } else { DELETION_MS };
+        let until_ms = self.manifest.generations_of(group).next_back().and_then(|it| it.until_ms);
+        let awaited_ms = until_ms.filter(|ms| *ms >= needed_ms);
+        Moment { time_ms: awaited_ms.unwrap_or(i64::MAX).min(of.time_ms), ..*of }
+    }
+
+    /// Returns the furthest offset of any group in each partition. One beyond the end of its log
+    /// does not show that anything was consumed.
+    fn consumed(
+        &self,
+        topics: &[Planned],
+        offsets: &BTreeMap<String, Vec<Position>>,
+        moment: &Moment,
+    ) -> BTreeMap<(String, u32), u64> {
+        let logs = BTreeMap::from_iter(topics.iter().map(|it| (&it.source.name, &it.logs)));
+        let end_of = |Position { topic, partition, .. }: &Position| {
+            let (group, number) = (*logs.get(topic)?.get(*partition as usize)?)?;
+            let generation = self.manifest.generation(group, number)?;
+            let last = generation.extents.iter().find(|it| it.cut >= moment.cut);
+            Some(last.map_or(generation.end, |it| it.end))
+        };
+        let mut all = BTreeMap::<_, u64>::new();
+        for position in offsets.values().flatten().filter(|it| Some(it.offset) <= end_of(it)) {
+            let furthest = all.entry((position.topic.clone(), position.partition)).or_default();
+            *furthest = position.offset.max(*furthest);
+        }
+        all
     }
 
     /// Returns the generation of a log at a moment; `None` if it had no records. If the request
@@ -195,7 +310,14 @@ impl Planner<'_> {
         };
         let collection = Namespace::parse(name).ok().and_then(|it| catalog.collection(&it));
         if let Some(one) = collection.or(catalog.topic(name)).filter(is_restorable) {
-            return vec![one.clone()];
+            // The results of a projection are in a collection behind its view.
+            let is_version = |it: &Namespace| {
+                one.collection
+                    .as_ref()
+                    .is_some_and(|view| version_of(&view.namespace, it).is_some())
+            };
+            let results = view_on(one).filter(is_version).and_then(|it| catalog.collection(&it));
+            return [one].into_iter().chain(results).cloned().collect();
         }
         let database = name.strip_suffix(".*").unwrap_or(name);
         catalog
@@ -223,22 +345,37 @@ impl Planner<'_> {
             return Ok(Topic { name, ..source.clone() });
         };
         let is_database = old.namespace.database() == name.strip_suffix(".*").unwrap_or(name);
+        let named = Namespace::parse(name).ok();
+        let suffix = named.and_then(|it| version_of(&it, &old.namespace)).unwrap_or_default();
         let namespace = match new_name {
             Some(new) if is_database => {
                 Namespace::new(new.strip_suffix(".*").unwrap_or(new), old.namespace.collection())
             }
-            Some(new) => Namespace::parse(new),
+            Some(new) => Namespace::parse(&format!("{new}{suffix}")),
             None => Ok(old.namespace.clone()),
         };
         let namespace = namespace.map_err(|why| refuse(&why))?;
-        if is_hidden(namespace.database()) {
-            return Err(refuse(&format_args!("the database {} is reserved", namespace.database())));
+        let (database, mut options) = (namespace.database(), old.options.clone());
+        let is_system = |it: &Namespace| it.collection().starts_with("system.");
+        if is_hidden(database)
+            || new_name.is_some() && RESERVED.contains(&database)
+            || is_system(&namespace) && !is_system(&old.namespace)
+        {
+            return Err(refuse(&format_args!("the name {namespace} is reserved")));
+        }
+        if let Some(version) = view_on(source).and_then(|it| version_of(&old.namespace, &it))
+            && !is_database
+        {
+            let (mut changed, all) = (DocumentBuilder::new(), options_of(old));
+            changed.append("viewOn", &*format!("{}{version}", namespace.collection()));
+            changed.extend(all.iter().filter(|(name, _)| *name != "viewOn"));
+            options = changed.finish().into_bytes();
         }
         // The original may still exist, also as a dropped collection.
         let uuid = self.core.documents(&Caller::default()).new_uuid();
         let (name, new) = (
             namespace.topic().into_owned(),
-            Collection { namespace, uuid, ..Collection::clone(old) },
+            Collection { namespace, uuid, options, ..Collection::clone(old) },
         );
         Ok(Topic { name, collection: Some(Arc::new(new)), ..source.clone() })
     }
@@ -248,34 +385,34 @@ impl Planner<'_> {
         for meta in
             self.manifest.generations_of(META_GROUP.0).rev().filter(|_| self.request.name.is_some())
         {
-            let (catalog, vanished) = self.catalog(meta, moment).await?;
+            let (catalog, drops) = self.catalog(meta, moment).await?;
             if !self.select(&catalog).is_empty() {
                 break;
-            } else if let Some((dropped_ms, _)) = vanished.last() {
-                // A deleted topic has the records up to the cut that its deletion waited for.
-                let groups = vanished.iter().flat_map(|(_, topic)| &topic.partitions);
-                let ends = groups.filter_map(|it| {
-                    self.manifest.generations_of(it.group.0).next_back()?.until_ms
-                });
-                return Ok(Some(ends.fold(*dropped_ms, i64::min)));
+            } else if let Some(last) = drops.last.last() {
+                return Ok(Some(last.time_ms));
             }
         }
         Ok(None)
     }
 
-    async fn catalog(&self, meta: &Generation, moment: &Moment) -> Result<Replayed> {
-        let (mut catalog, mut vanished) = (Catalog::new(), Vec::<(i64, Topic)>::new());
+    async fn catalog(&self, meta: &Generation, moment: &Moment) -> Result<(Catalog, Drops)> {
+        let (mut catalog, mut drops) = (Catalog::new(), Drops::default());
         let mut blocks = Blocks::new(&self.core.rt, self.repository, meta, 0, moment.cut);
         while let Some(block) = blocks.next().await? {
             for batch in &block.batches {
                 let records = records_of(batch)?;
                 let Some(time_ms) = records.last().map(|last| last.timestamp) else { continue };
                 if is_late(moment, &block, time_ms) {
-                    return Ok((catalog, vanished));
+                    return Ok((catalog, drops));
                 }
                 let deletes =
                     self.request.name.is_some() && records.iter().any(|it| it.value.is_none());
-                let before = if deletes { self.select(&catalog) } else { Vec::new() };
+                let last_departure = if deletes {
+                    catalog.departures_after(0).last().map_or(0, |it| it.0)
+                } else {
+                    0
+                };
+                let mut gone = if deletes { self.select(&catalog) } else { Vec::new() };
                 for record in records {
                     let applied =
                         catalog.apply(&record.key.unwrap_or_default(), record.value.as_deref());
@@ -283,20 +420,19 @@ impl Planner<'_> {
                         Error::Refused(format!("the catalog of the backup: {why}"))
                     })?;
                 }
-                for gone in
-                    before.into_iter().filter(|it| catalog.topic_by_id(it.topic_id).is_none())
-                {
-                    vanished
-                        .retain(|(ms, it)| *ms >= time_ms - ONE_DROP_MS && it.name != gone.name);
-                    vanished.push((time_ms, gone));
+                gone.retain(|it| catalog.topic_by_id(it.topic_id).is_none());
+                if !gone.is_empty() {
+                    let mut fates =
+                        catalog.departures_after(last_departure).map(|(_, it)| &it.fate);
+                    drops.add(time_ms, gone, fates.any(|it| *it == Fate::DroppedWithDatabase));
                 }
                 self.core.rt.yield_if_needed().await;
             }
         }
-        Ok((catalog, vanished))
+        Ok((catalog, drops))
     }
 
-    /// Returns the offsets of each group in the topics that keep their names.
+    /// Returns the offsets of each group in these topics.
     async fn offsets(
         &self,
         catalog: &Catalog,
@@ -304,8 +440,8 @@ impl Planner<'_> {
         moment: &Moment,
         lacking: &mut Vec<String>,
     ) -> Result<BTreeMap<String, Vec<Position>>> {
-        let kept = topics.iter().filter(|it| it.source.name == it.target.name);
-        let kept = BTreeMap::from_iter(kept.map(|it| (it.source.topic_id, it.logs.len() as u32)));
+        let kept =
+            BTreeMap::from_iter(topics.iter().map(|it| (it.source.topic_id, it.logs.len() as u32)));
         let mut latest = BTreeMap::<Bytes, CommittedOffset>::new();
         let logs = catalog.topic(OFFSETS).filter(|_| !kept.is_empty());
         for log in logs.iter().flat_map(|topic| &topic.partitions) {

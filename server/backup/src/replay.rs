@@ -66,6 +66,13 @@ pub(crate) fn is_late(moment: &Moment, block: &Block, ms: i64) -> bool {
     moment.excludes((block.cut, block.time_ms), ms)
 }
 
+/// Whether the time `ms` is wrong, and its block does not show that it precedes the moment either.
+fn is_in_doubt(moment: &Moment, block: &Block, ms: i64) -> bool {
+    block.time_ms > moment.time_ms
+        && block.cut > moment.settled_cut
+        && !moment.is_plausible(block.time_ms, ms)
+}
+
 /// Returns the records of a batch.
 pub(crate) fn records_of(batch: &Bytes) -> Result<Vec<Record>> {
     let all = records(batch, DecompressLimits::default()).map_err(unreadable)?;
@@ -185,6 +192,10 @@ pub(crate) struct Replay {
     pub(crate) start: u64,
     /// The offset after what was read.
     pub(crate) end: u64,
+    /// See [`Generation::compacted_end`].
+    pub(crate) compacted_end: u64,
+    /// Whether it has kept a change whose time is wrong, and may be after the moment.
+    pub(crate) is_in_doubt: bool,
     /// The first offset that was left out because of its time.
     pub(crate) first_late: Option<u64>,
 }
@@ -214,6 +225,8 @@ impl Replay {
             has_passed: false,
             start,
             end,
+            compacted_end: of.compacted_end,
+            is_in_doubt: false,
             first_late: None,
         }
     }
@@ -221,7 +234,7 @@ impl Replay {
     /// Returns what is kept of the next block; `None` after the last one.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<BytesMut>>> {
         let Some(block) = self.blocks.next().await? else { return Ok(None) };
-        if !is_late(&self.moment, &block, block.time_ms) {
+        if !is_late(&self.moment, &block, block.start_ms) {
             self.start = self.start.max(block.start);
         }
         let passed = block.arrivals.iter().find(|it| is_late(&self.moment, &block, it.ms));
@@ -246,6 +259,8 @@ impl Replay {
         batch: &Bytes,
         header: &Header,
     ) -> Result<Option<BytesMut>> {
+        self.is_in_doubt |=
+            header.event_ms().is_some_and(|ms| is_in_doubt(&self.moment, block, ms));
         let verdict = match header.event_ms() {
             _ if header.is_transactional() => {
                 self.markers.verdict(&self.moment, block, &self.blocks, header).await?
@@ -271,6 +286,8 @@ impl Replay {
             let change = Change::decode(record).map_err(unreadable)?;
             let is_late = is_late(&self.moment, block, change.commit_time().ms());
             tally.note(change.totals, !is_late);
+            self.is_in_doubt |= is_restored(change.kind)
+                && is_in_doubt(&self.moment, block, change.commit_time().ms());
             if is_late {
                 self.first_late.get_or_insert(record.offset);
             } else if is_restored(change.kind) {

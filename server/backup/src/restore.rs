@@ -61,7 +61,8 @@ pub(crate) async fn run(core: &Rc<Core>, restore: &Restore) {
 /// Does the work of the present state, and returns the next.
 async fn step(core: &Rc<Core>, restore: &Restore) -> Result<RestoreState> {
     let Restore { id, time_ms, cut, groups_end, started_ms, .. } = *restore;
-    let job = Job { id, is_drill: false, time_ms, cut, started_ms };
+    let is_exact = restore.request.time_ms.is_some() && !restore.request.allows_incomplete;
+    let job = Job { id, is_drill: false, time_ms, cut, started_ms, is_exact };
     if let RestoreState::Aborting(why) = &restore.state {
         broadcast(core, calls::nodes(core), Step::Fill(job, Vec::new()), CALL_WAIT).await;
         while change(core, BackupChange::Discard(id)).await.map_err(|it| unavailable(it.message))? {
@@ -70,7 +71,7 @@ async fn step(core: &Rc<Core>, restore: &Restore) -> Result<RestoreState> {
     }
     let repository = open(core, &restore.request.location).await?;
     let (manifest, _) = repository.load_readable().await?;
-    let moment = Moment { cut, groups_end, ..manifest.moment(Some(time_ms), true)? };
+    let moment = Moment { groups_end, ..manifest.moment_until(time_ms, cut)? };
     let planner =
         Planner { core, repository: &repository, manifest: &manifest, request: &restore.request };
     let plan = planner.plan(&moment).await?;
@@ -81,12 +82,13 @@ async fn step(core: &Rc<Core>, restore: &Restore) -> Result<RestoreState> {
         sources.iter().map(|it| Reader::new(&repository, it, 0).until(cut).bytes()).sum();
     let progress = &local(core).restore;
     progress.replace(Progress { began: core.rt.mono(), total_bytes, ..Progress::default() });
+    // From now on, no client can take the names.
+    let logs = create_topics(core, restore, &plan, &manifest).await?;
     if restore.state == RestoreState::Verifying {
         verify(core, &repository, &sources, cut, progress).await?;
         return Ok(RestoreState::Copying);
     }
 
-    let logs = create_topics(core, restore, &plan, &manifest).await?;
     let count = logs.len();
     if fill(core, job, logs, progress).await?.0 < count as u64 {
         return Err(unavailable("a topic was deleted while it was restored"));
@@ -186,17 +188,12 @@ async fn create_topics(
     }
     create(waiting).await?;
 
-    let mut consumed = BTreeMap::<_, u64>::new();
-    for Position { topic, partition, offset, .. } in plan.offsets.values().flatten() {
-        let furthest = consumed.entry((topic, *partition)).or_default();
-        *furthest = (*furthest).max(*offset);
-    }
     let (catalog, mut all) = (core.catalog.borrow(), Vec::new());
     for Planned { source: old, target: Topic { name, .. }, logs } in &plan.topics {
         let created = catalog.topic(name).filter(|it| it.restored_by == restore.id);
         let created = created.ok_or_else(|| unavailable(format_args!("{name} was deleted")))?;
         for (number, (partition, source)) in (0..).zip(created.partitions.iter().zip(logs)) {
-            let consumed = consumed.get(&(name, number)).copied().unwrap_or(0);
+            let consumed = plan.consumed.get(&(old.name.clone(), number)).copied().unwrap_or(0);
             let next_offset = (old.name == *name).then(|| next_offset(old, number as usize));
             all.push(Fill { group: partition.group, source: *source, consumed, next_offset });
         }

@@ -150,6 +150,7 @@ pub(crate) async fn release(core: &Core, pins: Vec<(GroupId, Offset)>) -> Reply 
         core.rt.yield_if_needed().await;
     }
     core.log_dirs.logs().for_each(millpond_log::Log::prune_pins);
+    core.backup.trims.borrow_mut().retain(|group, _| core.partition(*group).is_some());
     let pins = BTreeMap::from_iter(pins);
     core.backup.retain_arrivals(|it| match pins.get(&it.group) {
         Some(pin) => it.offset >= *pin,

@@ -12,6 +12,8 @@ use std::cell::RefCell;
 
 /// The gaps and the paused topics that a status lists.
 const LISTED_MAX: usize = 100;
+/// With a working backup, a cut notices a deletion within this time after the cut before it.
+const DELETION_NOTICED_MS: i64 = 10_000;
 
 /// How far the present state of a restore has come.
 #[derive(Clone, Debug, Default)]
@@ -39,8 +41,12 @@ pub(crate) fn describe(status: &mut BackupStatus, manifest: &Manifest, catalog: 
         error: it.error,
     });
     let gap_after = |ended: &Generation| {
-        let (after_ms, (topic, number)) =
-            (ended.until_ms?, catalog.partition_of(GroupId(ended.group))?);
+        let after_ms = ended.until_ms?;
+        let Some((topic, number)) = catalog.partition_of(GroupId(ended.group)) else {
+            let (partition, before_ms) = ("a deleted partition".into(), Some(ended.ended_ms));
+            let gap = Gap { partition, after_ms, before_ms };
+            return (ended.ended_ms > after_ms + DELETION_NOTICED_MS).then_some(gap);
+        };
         let next = manifest.generations_of(ended.group).find(|it| it.number > ended.number);
         let before_ms = next.filter(|it| it.first_point > 0).map(|it| it.since_ms);
         let partition = format!("{}-{number}", topic.label());
@@ -50,7 +56,14 @@ pub(crate) fn describe(status: &mut BackupStatus, manifest: &Manifest, catalog: 
             before_ms,
         })
     };
-    status.gaps = manifest.generations().filter_map(gap_after).collect();
+    let pause = |(after_ms, before_ms)| Gap {
+        partition: "all partitions".into(),
+        after_ms,
+        before_ms: Some(before_ms),
+    };
+    status.gaps =
+        manifest.generations().filter_map(gap_after).chain(manifest.pauses().map(pause)).collect();
+    status.gaps.dedup();
     status.gaps.sort_by_key(|gap| -gap.after_ms);
     status.gaps.truncate(LISTED_MAX);
 }
@@ -59,7 +72,7 @@ pub(crate) fn describe(status: &mut BackupStatus, manifest: &Manifest, catalog: 
 pub(crate) fn publish(status: &BackupStatus, core: &Core, shown: &RefCell<Option<BackupStatus>>) {
     core.counters.borrow_mut().backup = Some(BackupSnapshot {
         restorable_ms: status.last_ms.unwrap_or(0),
-        is_failing: status.is_failing,
+        is_failing: status.is_failing || status.damage.is_some(),
         stored_bytes: status.stored_bytes,
         gaps: status.gaps.len() as u64,
         drill: status.drill.as_ref().map(|it| (it.time_ms, it.error.is_some())),

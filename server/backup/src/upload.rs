@@ -39,7 +39,13 @@ struct Uploads {
 }
 
 /// Begins the upload with this id, unless it has begun. Returns its result if that comes soon.
-pub(crate) async fn poll(core: &Rc<Core>, id: u64, cut: u64, mut tasks: Vec<Upload>) -> Reply {
+/// `cut` is the session and the number of the cut.
+pub(crate) async fn poll(
+    core: &Rc<Core>,
+    id: u64,
+    cut: (u64, u64),
+    mut tasks: Vec<Upload>,
+) -> Reply {
     let uploads = core.extensions.get::<Uploads>();
     let known = uploads.latest.borrow().clone().filter(|(known, _)| *known == id);
     tasks.retain(|task| core.partition(task.mark.group).is_some());
@@ -67,10 +73,15 @@ pub(crate) async fn poll(core: &Rc<Core>, id: u64, cut: u64, mut tasks: Vec<Uplo
     result.borrow().clone().unwrap_or(Reply { is_uploading: true, ..Reply::default() })
 }
 
-async fn upload(core: &Core, cut: u64, mut tasks: Vec<Upload>) -> Result<Vec<Uploaded>> {
-    let settings = core.catalog.borrow().backup().cloned();
-    let repository =
-        open(core, &settings.ok_or_else(|| unavailable("the backup is off"))?.location).await?;
+async fn upload(
+    core: &Core,
+    (session, cut): (u64, u64),
+    mut tasks: Vec<Upload>,
+) -> Result<Vec<Uploaded>> {
+    // With other settings, the objects would go to another repository than the cut.
+    let settings = core.catalog.borrow().backup().filter(|it| it.session == session).cloned();
+    let settings = settings.ok_or_else(|| unavailable("a node lags behind the catalog"))?;
+    let repository = open(core, &settings.location).await?;
     tasks.sort_by_key(|it| (it.head.0.first_point == 0, it.mark.end.saturating_sub(it.head.0.end)));
     let mut packer = Packer {
         core,
@@ -82,11 +93,24 @@ async fn upload(core: &Core, cut: u64, mut tasks: Vec<Upload>) -> Result<Vec<Upl
         catch_up_until: None,
         uploaded: Vec::new(),
     };
-    let mut next = packer.fill().await?;
-    while let Some((object, contents)) = next {
-        let (written, filled) =
-            zip(repository.write_object(&object.name(), contents), packer.fill()).await;
-        next = written.and(filled)?;
+    let mut names = Vec::new();
+    let write_all = async {
+        let mut next = packer.fill().await?;
+        while let Some((object, contents)) = next {
+            let name = object.name();
+            let (written, filled) =
+                zip(repository.write_object(&name, contents), packer.fill()).await;
+            next = written.and(filled)?;
+            names.push(name);
+        }
+        Ok(())
+    };
+    if let Err(error) = write_all.await {
+        // No cut will name them, and each further attempt would leave more in a full repository.
+        for name in names {
+            repository.objects.delete(&name).await?;
+        }
+        return Err(error);
     }
     Ok(packer.uploaded)
 }
@@ -209,7 +233,11 @@ impl Packer<'_> {
         let known = self.arrivals.get(&group).map_or(&[][..], Vec::as_slice);
         let [first, last] = [head.end, end].map(|at| known.partition_point(|it| it.offset < at));
         let implied = after_ms.take().map(|ms| Arrival { offset: head.end, ms });
+        let trim = self.core.backup.trims.borrow().get(&group).copied();
         Read::Block(Block {
+            start_ms: trim
+                .filter(|(start, _)| start.0 == mark.start)
+                .map_or(mark.time_ms, |it| it.1.min(mark.time_ms)),
             group: group.0,
             generation: head.number,
             sequence: head.end_block,
@@ -242,6 +270,7 @@ impl Packer<'_> {
             return false;
         }
         head.since_ms = self.core.cluster_time().ms();
+        head.compacted_end = log.compacted_end(group).0;
         is_same
     }
 }

@@ -48,21 +48,9 @@ pub(crate) struct Changes {
 impl Changes {
     pub(crate) async fn run(self, global: &Global, out: &mut Out) -> Result {
         let remote = Remote::connect(global).await?;
-        let namespace = catalog::Namespace::parse(&self.namespace.to_string());
-        let topics =
-            [namespace.map_err(|why| Fail::usage(why.to_string(), ""))?.topic().into_owned()];
-        let (from, to) = (
-            Position::Time(self.from.0),
-            self.to.map_or(Position::Latest, |it| Position::Time(it.0)),
-        );
-        let reading = ReadSpec {
-            topics: &topics,
-            partitions: &[],
-            from,
-            to,
-            transactions: Transactions::default(),
-        };
-        let mut source = Source::replay(&remote, &reading, false).await?;
+        let to = self.to.map_or(Position::Latest, |it| Position::Time(it.0));
+        let mut source =
+            read_changes(&remote, &self.namespace.to_string(), self.from.0, to).await?;
         let step_ms = self.every.as_millis().clamp(1, u32::MAX.into()) as i64;
         // By the start of each interval: its inserts and updates, and its deletes.
         let mut counts = BTreeMap::<i64, [u64; 2]>::new();
@@ -88,4 +76,19 @@ impl Changes {
         }
         if out.json { Ok(()) } else { out.table(&["FROM", "TO", "WRITES", "DELETES", ""], &rows) }
     }
+}
+
+/// Reads the topic of a collection from a time on. A record without a value is a delete.
+pub(crate) async fn read_changes(
+    remote: &Remote,
+    collection: &str,
+    from_ms: i64,
+    to: Position,
+) -> Result<Source> {
+    let namespace =
+        catalog::Namespace::parse(collection).map_err(|why| Fail::usage(why.to_string(), ""))?;
+    let (topics, from) = (&[namespace.topic().into_owned()], Position::Time(from_ms));
+    let reading =
+        ReadSpec { topics, partitions: &[], from, to, transactions: Transactions::default() };
+    Source::replay(remote, &reading, false).await
 }

@@ -100,10 +100,17 @@ impl Core {
     async fn change_here(self: &Rc<Self>, change: Change) -> Result<Changed, Failure> {
         let is_dropped =
             |id: &u64| self.catalog.borrow().topic_by_id(*id).is_some_and(Topic::is_dropped);
+        let save = async || {
+            self.ensure_meta_leader().await?;
+            self.backup.await_cut(&self.rt).await;
+            Ok::<_, Failure>(())
+        };
         match &change {
-            Change::Delete(_) => self.backup.await_cut(&self.rt).await,
-            Change::Collection(CollectionChange::Purge(ids)) if ids.iter().any(is_dropped) => {
-                self.backup.await_cut(&self.rt).await;
+            Change::Delete(_) if self.backup.is_on() => save().await?,
+            Change::Collection(CollectionChange::Purge(ids))
+                if self.backup.is_on() && ids.iter().any(is_dropped) =>
+            {
+                save().await?;
             }
             // A restore must not find a collection gone before its last change.
             Change::Collection(

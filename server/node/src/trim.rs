@@ -66,6 +66,9 @@ impl Core {
                 core.rt.sleep(PIN_POLL).await;
             }
             let start = partition.delete_before(before).await?;
+            if core.backup.is_on() {
+                core.backup.trims.borrow_mut().insert(group, (start, core.cluster_time().ms()));
+            }
             core.replicate_start_offset(group).await?;
             Ok(start)
         };

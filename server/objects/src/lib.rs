@@ -133,6 +133,13 @@ impl Place {
             let request = request(storage.client(&url)?, Path::from(&*name));
             match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
                 Ok(Ok(value)) => Ok(value),
+                Ok(Err(why)) if why.to_string().contains("NoSuchBucket") => {
+                    Err(Error::Refused(format!("the bucket of {url} does not exist: create it")))
+                }
+                // Without credentials, the client asks the machine for those of its role.
+                Ok(Err(why)) if why.to_string().contains("/latest/api/token") => {
+                    Err(Error::Unavailable(format!("there are no credentials for {url}: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY ({why})")))
+                }
                 Ok(Err(object_store::Error::NotFound { .. })) => Err(Error::Missing(name)),
                 Ok(Err(object_store::Error::AlreadyExists { .. })) => Err(Error::Exists(name)),
                 Ok(Err(why)) => {

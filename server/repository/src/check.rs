@@ -1,19 +1,16 @@
 //! Verifies and copies a repository, without its cluster. The cluster may write to it meanwhile.
 
 use crate::{
-    cipher::{DESCRIPTOR, Key, take_frame},
+    cipher::{DESCRIPTOR, take_frame},
     error::{Error, Result},
-    format::{Block, CUTS, DATA, Extent, ObjectId, cut_name, cut_of},
+    format::{Block, CUTS, Cut, DATA, Extent, ObjectId, cut_name, cut_of},
     maintain::garbage,
     manifest::Manifest,
     objects::{Listed, Objects},
     repository::Repository,
 };
 use bytes::Bytes;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    rc::Rc,
-};
+use std::{collections::BTreeMap, rc::Rc};
 
 /// How far the work on objects has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,7 +41,7 @@ pub async fn verify(
     repository: &Repository,
     report: &mut dyn FnMut(Progress),
 ) -> Result<(Manifest, Vec<Error>)> {
-    let (manifest, damage) = repository.load_readable().await?;
+    let (manifest, damage) = repository.inspect().await?;
     let (mut needed, mut faults) = (expected(&manifest), Vec::from_iter(damage));
     let mut listed = repository.objects.list(CUTS).await?;
     listed.extend(repository.objects.list(DATA).await?);
@@ -94,19 +91,35 @@ fn check(repository: &Repository, name: &str, mut rest: Bytes, extents: &Expecte
 /// Brings a copy of a repository up to date, and returns what the copy can restore.
 ///
 /// Each object is verified on its way. One checkpoint comes last, so the copy is usable at any time.
-/// It loses only the objects that its own last cut does not need.
+/// It loses only the objects that its own last cut does not need. Those that it has already are
+/// replaced if their size is wrong; with `repairs`, they are read, and replaced if a byte is.
 pub async fn copy(
     from: &Repository,
     to: Rc<dyn Objects>,
-    key: &Key,
+    repairs: bool,
     report: &mut dyn FnMut(Progress),
 ) -> Result<Manifest> {
     let to = Repository { objects: to, cipher: from.cipher.clone() };
     to.write_object(DESCRIPTOR, from.cipher.descriptor()).await?;
-    let found = Repository::open(Rc::clone(&to.objects), key).await;
-    if found?.cipher.descriptor() != from.cipher.descriptor() {
+    if to.objects.get(DESCRIPTOR, None).await? != from.cipher.descriptor() {
         return Err(Error::Refused("the destination holds another repository".into()));
     }
+    let mut missing = None;
+    loop {
+        match copy_once(from, &to, repairs, report).await {
+            // The cluster may have merged or expired it during a long pass.
+            Err(Error::Missing(name)) if missing.replace(name.clone()).as_ref() != Some(&name) => {}
+            done => return done,
+        }
+    }
+}
+
+async fn copy_once(
+    from: &Repository,
+    to: &Repository,
+    repairs: bool,
+    report: &mut dyn FnMut(Progress),
+) -> Result<Manifest> {
     let (manifest, (own, damage)) = (from.load().await?, to.load_readable().await?);
     if own.cut > manifest.cut {
         return Err(Error::Refused("the destination has later cuts than the source".into()));
@@ -114,31 +127,41 @@ pub async fn copy(
     let needed = expected(&manifest);
     if damage.is_none() {
         // Readers of the copy have had the time since the last pass to finish with these.
-        for name in garbage(&to, &own).await?.iter().filter(|it| !needed.contains_key(*it)) {
+        for name in garbage(to, &own).await?.iter().filter(|it| !needed.contains_key(*it)) {
             to.objects.delete(name).await?;
         }
     }
-    let mut has = to.objects.list(CUTS).await?;
-    has.extend(to.objects.list(DATA).await?);
-    let has = BTreeSet::from_iter(has.into_iter().map(|it| it.name));
-    let data =
-        Vec::from_iter(manifest.objects().into_keys().filter(|it| !has.contains(&it.name())));
+    let sizes = to.objects.list(DATA).await?.into_iter().map(|it| (it.name, it.bytes));
+    let sizes = BTreeMap::from_iter(sizes);
+    let has = |object: &ObjectId| sizes.get(&object.name()) == Some(&object.bytes);
+    let data = Vec::from_iter(manifest.objects().into_keys().filter(|it| repairs || !has(it)));
     let total_bytes = data.iter().map(|it| it.bytes).sum();
     let mut progress = Progress { total_bytes, ..Progress::default() };
-    let mut transfer = async |name: &str, contents: Bytes| {
-        progress.bytes = total_bytes.min(progress.bytes + contents.len() as u64);
-        to.write_object(name, contents).await?;
-        progress.objects += 1;
+    for object in data {
+        let name = object.name();
+        let read = async |of: &Repository| {
+            let contents = of.objects.get(&name, Some(0..object.bytes + 1)).await?;
+            check(of, &name, contents.clone(), &needed[&name]).map(|()| contents)
+        };
+        if !has(&object) || read(to).await.is_err() {
+            let contents = read(from).await?;
+            if sizes.contains_key(&name) {
+                to.objects.delete(&name).await?;
+            }
+            to.write_object(&name, contents).await?;
+            progress.objects += 1;
+        }
+        progress.bytes += object.bytes;
         report(progress);
-        Ok::<_, Error>(())
-    };
-    for name in data.iter().map(ObjectId::name) {
-        let contents = from.objects.get(&name, None).await?;
-        check(from, &name, contents.clone(), &needed[&name])?;
-        transfer(&name, contents).await?;
     }
     if own.cut < manifest.cut {
-        transfer(&cut_name(manifest.cut), to.cipher.seal(&manifest.to_checkpoint()).into()).await?;
+        let (name, cut) =
+            (cut_name(manifest.cut), Cut { is_copy: true, ..manifest.to_checkpoint() });
+        if damage.is_some() {
+            to.objects.delete(&name).await?;
+        }
+        to.write_object(&name, to.cipher.seal(&cut).into()).await?;
+        report(Progress { objects: progress.objects + 1, ..progress });
     }
     Ok(manifest)
 }

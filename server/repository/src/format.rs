@@ -49,6 +49,9 @@ pub struct Block {
     /// The batches as the log has them, also those of aborted transactions. There may be none.
     #[prost(bytes = "bytes", repeated, tag = "9")]
     pub batches: Vec<Bytes>,
+    /// The time from which the log had this start offset, at the latest.
+    #[prost(int64, tag = "10")]
+    pub start_ms: i64,
 }
 
 /// No record from an offset on was committed before a time.
@@ -158,6 +161,9 @@ pub struct Generation {
     /// The sequence after its last block.
     #[prost(uint64, tag = "11")]
     pub end_block: u64,
+    /// The offset before which it may lack records that compaction had removed.
+    #[prost(uint64, tag = "12")]
+    pub compacted_end: u64,
     /// Names the state of the replica that it was last read from.
     #[prost(fixed64, tag = "13")]
     pub replica: u64,
@@ -170,6 +176,9 @@ pub struct Generation {
     /// Its blocks. In a cut that is no checkpoint: those that are new, or have a new place.
     #[prost(message, repeated, tag = "16")]
     pub extents: Vec<Extent>,
+    /// When a cut found that it cannot grow; 0 if none has.
+    #[prost(int64, tag = "17")]
+    pub ended_ms: i64,
 }
 
 impl Generation {
@@ -198,6 +207,9 @@ pub struct Point {
     /// The logs from this group on did not exist yet.
     #[prost(uint64, tag = "3")]
     pub groups_end: u64,
+    /// Differs from that of the point before if the backup was off in between.
+    #[prost(fixed64, tag = "4")]
+    pub session: u64,
 }
 
 /// The result of a drill.
@@ -241,4 +253,10 @@ pub struct Cut {
     /// The latest drill.
     #[prost(message, optional, tag = "7")]
     pub drill: Option<Drill>,
+    /// How long a time stays restorable.
+    #[prost(int64, tag = "8")]
+    pub keep_ms: i64,
+    /// Whether it was written by a copy, which may have objects of later cuts already.
+    #[prost(bool, tag = "9")]
+    pub is_copy: bool,
 }

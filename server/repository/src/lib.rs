@@ -35,7 +35,7 @@ pub use check::{Progress, copy, verify};
 pub use cipher::{Cipher, Key, new_key};
 pub use error::{Error, Result, show_time};
 pub use format::{Arrival, Block, Cut, Drill, Extent, Generation, ObjectId, Point};
-pub use maintain::{Merged, garbage, merge, plan_merge};
+pub use maintain::{Merged, Unchecked, garbage, merge, plan_merge};
 pub use manifest::{Manifest, Moment};
 pub use objects::{Listed, MemoryObjects, Objects, Reply};
 pub use reader::{Frame, Reader};

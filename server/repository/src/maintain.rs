@@ -5,12 +5,17 @@
 //! up its remaining extents in the same way.
 
 use crate::{
+    cipher::{Cipher, take_frame},
     error::{Error, Result},
-    format::{CUTS, DATA, Extent, Generation, ObjectId, cut_of},
+    format::{Block, CUTS, DATA, Extent, Generation, ObjectId, cut_of},
     manifest::Manifest,
     repository::Repository,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use bytes::Bytes;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The extents that are merged at once.
 const FAN_IN: usize = 32;
@@ -32,19 +37,21 @@ pub struct Merged {
     pub extents: Vec<Extent>,
 }
 
-/// Returns the merges for one object.
+/// Returns the merges for one object. They leave the objects with the names in `avoided` as they are.
 #[must_use]
-pub fn plan_merge(manifest: &Manifest) -> Vec<Merged> {
+pub fn plan_merge(manifest: &Manifest, avoided: &BTreeSet<String>) -> Vec<Merged> {
+    let is_usable = |it: &Extent| avoided.is_empty() || !avoided.contains(&it.object.name());
     let used = manifest.objects();
     let is_sparse = |it: &Extent| used[&it.object] * 2 < it.object.bytes;
     let (mut merges, mut bytes) = (Vec::new(), 0);
     for Generation { group, number, extents, .. } in manifest.generations() {
-        let belong =
-            |a: &Extent, b: &Extent| a.level == b.level && a.bytes.max(b.bytes) < LARGE_BYTES;
+        let belong = |a: &Extent, b: &Extent| {
+            a.level == b.level && a.bytes.max(b.bytes) < LARGE_BYTES && is_usable(a) && is_usable(b)
+        };
         for run in extents.chunk_by(belong).flat_map(|run| run.chunks(FAN_IN)) {
             let parts = match run.len() {
                 FAN_IN => Vec::from_iter(run.chunks(within_object(run))),
-                _ => run.chunks(1).filter(|one| is_sparse(&one[0])).collect(),
+                _ => run.chunks(1).filter(|one| is_sparse(&one[0]) && is_usable(&one[0])).collect(),
             };
             for part in parts {
                 if bytes >= OBJECT_BYTES {
@@ -64,11 +71,38 @@ fn within_object(run: &[Extent]) -> usize {
     (OBJECT_BYTES / largest.max(1)).max(1) as usize
 }
 
+/// Frames that were read for a merge.
+pub struct Unchecked {
+    cipher: Arc<Cipher>,
+    object: ObjectId,
+    frames: Bytes,
+}
+
+impl Unchecked {
+    /// Their size.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.frames.len()
+    }
+
+    /// Fails if one is damaged. Takes about a millisecond per megabyte.
+    pub fn check(mut self) -> Result<()> {
+        let name = self.object.name();
+        while !self.frames.is_empty() {
+            self.cipher.open::<Block>(&name, &take_frame(&name, &mut self.frames)?)?;
+        }
+        Ok(())
+    }
+}
+
 /// Copies the frames of the merges into a new object, and returns their new extents.
+///
+/// `check` runs [`Unchecked::check`], so that damage stays in an object that a copy can replace.
 pub async fn merge(
     repository: &Repository,
     mut object: ObjectId,
     merges: Vec<Merged>,
+    check: impl AsyncFn(Unchecked) -> Result<()>,
 ) -> Result<Vec<Merged>> {
     let mut places = BTreeMap::new();
     object.bytes = 0;
@@ -90,6 +124,8 @@ pub async fn merge(
             let frames =
                 frames.ok_or_else(|| Error::damaged(&part.object.name(), "extents overlap"))?;
             contents[*to..][..frames.len()].copy_from_slice(frames);
+            let (cipher, frames) = (Arc::clone(&repository.cipher), read.slice_ref(frames));
+            check(Unchecked { cipher, object: part.object, frames }).await?;
         }
     }
     repository.write_object(&object.name(), contents.into()).await?;

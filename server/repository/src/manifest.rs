@@ -29,6 +29,10 @@ pub struct Manifest {
     pub first_ms: i64,
     /// The latest drill.
     pub drill: Option<Drill>,
+    /// How long a time stays restorable; 0 before the first cut.
+    pub keep_ms: i64,
+    /// See [`Cut::is_copy`].
+    pub is_copy: bool,
     /// Ascending by cut and by time.
     points: Vec<Point>,
     /// By group and number.
@@ -42,6 +46,8 @@ pub struct Moment {
     pub time_ms: i64,
     /// The last cut to read.
     pub cut: u64,
+    /// The time of that cut.
+    pub cut_ms: i64,
     /// The cuts up to this one have only earlier records.
     pub settled_cut: u64,
     /// The logs from this group on had no records yet.
@@ -54,7 +60,13 @@ impl Moment {
     /// A clock that was far ahead must not hide for years what was written by it.
     #[must_use]
     pub fn excludes(&self, (cut, block_ms): (u64, i64), ms: i64) -> bool {
-        ms > self.time_ms && cut > self.settled_cut && ms <= block_ms.saturating_add(PLAUSIBLE_MS)
+        ms > self.time_ms && cut > self.settled_cut && self.is_plausible(block_ms, ms)
+    }
+
+    /// Whether a block with this time can have something with the time `ms`, if all clocks are right.
+    #[must_use]
+    pub fn is_plausible(&self, block_ms: i64, ms: i64) -> bool {
+        ms <= block_ms.min(self.cut_ms).saturating_add(PLAUSIBLE_MS)
     }
 }
 
@@ -66,6 +78,7 @@ impl Manifest {
         }
         (self.cut, self.checkpoint, self.drill) = (cut.number, cut.checkpoint, cut.drill);
         (self.time_ms, self.first_ms) = (cut.time_ms, cut.first_ms);
+        (self.keep_ms, self.is_copy) = (cut.keep_ms, cut.is_copy);
         for point in cut.points {
             // After a clock was set back, the new point serves these times.
             while self.points.pop_if(|last| last.time_ms >= point.time_ms).is_some() {}
@@ -94,8 +107,12 @@ impl Manifest {
         let is_needed = |(at, point): &(usize, &Point)| {
             let Some(next) = self.points.get(at + 1) else { return true };
             let is_dense = point.time_ms > self.time_ms - DENSE_MS;
+            let around = &self.points[at.saturating_sub(1)..=at + 1];
+            let is_at_pause = around.iter().any(|it| it.session != point.session);
             next.time_ms >= self.first_ms - SETTLED_MS
-                && (is_dense || point.time_ms / THINNED_MS != next.time_ms / THINNED_MS)
+                && (is_dense
+                    || is_at_pause
+                    || point.time_ms / THINNED_MS != next.time_ms / THINNED_MS)
         };
         Cut {
             number: self.cut,
@@ -105,7 +122,21 @@ impl Manifest {
             points: self.points.iter().enumerate().filter(is_needed).map(|(_, it)| *it).collect(),
             generations: self.generations.values().cloned().collect(),
             drill: self.drill.clone(),
+            keep_ms: self.keep_ms,
+            is_copy: false,
         }
+    }
+
+    /// Returns the periods in which the backup was off: the restorable times before and after each.
+    pub fn pauses(&self) -> impl Iterator<Item = (i64, i64)> {
+        let pauses = self.points.array_windows().filter(|[a, b]| a.session != b.session);
+        pauses.map(|[a, b]| (a.time_ms, b.time_ms)).filter(|(_, end)| *end > self.first_ms)
+    }
+
+    /// Returns the pause that has this time.
+    #[must_use]
+    pub fn pause_at(&self, time_ms: i64) -> Option<(i64, i64)> {
+        self.pauses().find(|(after_ms, before_ms)| (after_ms + 1..*before_ms).contains(&time_ms))
     }
 
     /// Returns the latest complete cut.
@@ -144,9 +175,10 @@ impl Manifest {
     ///
     /// # Errors
     /// [`Error::Refused`] outside the restorable times. With `allows_incomplete`, these reach to
-    /// the last cut.
+    /// the last cut, and include the pauses.
     pub fn moment(&self, time_ms: Option<i64>, allows_incomplete: bool) -> Result<Moment> {
-        let last_cut = Point { cut: self.cut, time_ms: self.time_ms, groups_end: u64::MAX };
+        let last_cut =
+            Point { cut: self.cut, time_ms: self.time_ms, groups_end: u64::MAX, session: 0 };
         let incomplete = Some(last_cut).filter(|it| allows_incomplete && it.cut > 0);
         let mut all = self.points.iter().copied().chain(incomplete);
         let Some(last_ms) = all.clone().map(|point| point.time_ms).max() else {
@@ -154,12 +186,31 @@ impl Manifest {
         };
         let time_ms = time_ms.unwrap_or(last_ms);
         let found = all.find(|point| point.time_ms >= time_ms).filter(|_| time_ms >= self.first_ms);
-        let Point { cut, groups_end, .. } = found.ok_or_else(|| {
+        let Point { cut, groups_end, time_ms: cut_ms, .. } = found.ok_or_else(|| {
             let [asked, first, last] = [time_ms, self.first_ms, last_ms].map(show_time);
             Error::Refused(format!("{asked} is outside the restorable times, {first} to {last}"))
         })?;
+        if let Some(pause) = self.pause_at(time_ms).filter(|_| !allows_incomplete) {
+            let [asked, after, before] = [time_ms, pause.0, pause.1].map(show_time);
+            let why = format!("the backup was off at {asked}: choose {after} or {before}");
+            return Err(Error::Refused(why));
+        }
         let settled = self.points.iter().rfind(|point| point.time_ms <= time_ms - SETTLED_MS);
-        Ok(Moment { time_ms, cut, settled_cut: settled.map_or(0, |it| it.cut), groups_end })
+        Ok(Moment { time_ms, cut, cut_ms, settled_cut: settled.map_or(0, |it| it.cut), groups_end })
+    }
+
+    /// Returns a moment again whose last cut was chosen from an earlier manifest.
+    pub fn moment_until(&self, time_ms: i64, cut: u64) -> Result<Moment> {
+        let cut_ms =
+            self.points.iter().find(|it| it.cut >= cut).map_or(self.time_ms, |it| it.time_ms);
+        Ok(Moment { cut, cut_ms, ..self.moment(Some(time_ms), true)? })
+    }
+
+    /// Returns the times of the complete cuts before and after a time, unless one has that time.
+    #[must_use]
+    pub fn points_around(&self, time_ms: i64) -> Option<[i64; 2]> {
+        let mut all = self.points.array_windows().map(|[a, b]| [a.time_ms, b.time_ms]);
+        all.find(|[a, b]| (a + 1..*b).contains(&time_ms))
     }
 
     /// Returns the generation that has the whole of a log at a moment.

@@ -3,12 +3,16 @@
 use crate::{
     cipher::{Cipher, DESCRIPTOR, Key, take_frame},
     error::{Error, Result},
-    format::{CUTS, Cut, Extent, cut_name, cut_of},
+    format::{CUTS, Cut, DATA, Extent, cut_name, cut_of},
     manifest::Manifest,
     objects::Objects,
 };
 use bytes::Bytes;
 use std::{rc::Rc, sync::Arc};
+
+/// The largest cut, which lists some two million extents. No more is read of a damaged one.
+const CUT_BYTES_MAX: u64 = 64 << 20;
+const DESCRIPTOR_BYTES_MAX: u64 = 4 << 10;
 
 /// An open repository. Clones share it.
 #[derive(Clone)]
@@ -22,7 +26,7 @@ pub struct Repository {
 impl Repository {
     /// Opens an existing repository.
     pub async fn open(objects: Rc<dyn Objects>, key: &Key) -> Result<Self> {
-        let descriptor = match objects.get(DESCRIPTOR, None).await {
+        let descriptor = match objects.get(DESCRIPTOR, Some(0..DESCRIPTOR_BYTES_MAX)).await {
             Err(Error::Missing(_)) if objects.list(CUTS).await?.is_empty() => {
                 return Err(Error::Refused("there is no repository at this place".into()));
             }
@@ -54,11 +58,22 @@ impl Repository {
 
     /// Reads the latest checkpoint and the cuts after it.
     pub async fn load(&self) -> Result<Manifest> {
-        let (manifest, damage) = self.load_readable().await?;
+        let (manifest, damage) = self.inspect().await?;
         damage.map_or(Ok(manifest), Err)
     }
 
     /// As [`Repository::load`], but stops at a cut that is missing or damaged, and returns that too.
+    /// The last cuts are missing if there are objects that were written after them.
+    pub async fn inspect(&self) -> Result<(Manifest, Option<Error>)> {
+        let data = self.objects.list(DATA).await?;
+        let newest = data.iter().filter_map(|it| cut_of(&it.name)).max();
+        let (manifest, damage) = self.load_readable().await?;
+        let next = manifest.cut + 1;
+        let is_lost = !manifest.is_copy && newest > Some(next);
+        Ok((manifest, damage.or_else(|| is_lost.then(|| Error::Missing(cut_name(next))))))
+    }
+
+    /// As [`Repository::inspect`], but lists no data, so it does not notice the loss of the last cuts.
     pub async fn load_readable(&self) -> Result<(Manifest, Option<Error>)> {
         let listed = self.objects.list(CUTS).await?;
         let mut numbers = Vec::from_iter(listed.iter().filter_map(|it| cut_of(&it.name)));
@@ -87,7 +102,7 @@ impl Repository {
     /// Reads one cut.
     pub async fn read_cut(&self, number: u64) -> Result<Cut> {
         let name = cut_name(number);
-        self.open_cut(number, self.objects.get(&name, None).await?)
+        self.open_cut(number, self.objects.get(&name, Some(0..CUT_BYTES_MAX + 1)).await?)
     }
 
     pub(crate) fn open_cut(&self, number: u64, mut contents: Bytes) -> Result<Cut> {
@@ -101,6 +116,10 @@ impl Repository {
 
     /// Stores the frame of a cut. Fails with [`Error::Exists`] if another writer was first.
     pub async fn write_cut(&self, number: u64, frame: Bytes) -> Result<()> {
+        if frame.len() as u64 > CUT_BYTES_MAX {
+            let why = "the repository has too many objects: keep backups for a shorter time";
+            return Err(Error::Refused(why.into()));
+        }
         self.objects.create(&cut_name(number), frame).await
     }
 

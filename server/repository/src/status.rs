@@ -44,6 +44,8 @@ pub struct BackupStatus {
     pub is_failing: bool,
     /// Why it has failed or is incomplete.
     pub problem: Option<String>,
+    /// The damage that was found in the repository while it was maintained.
+    pub damage: Option<String>,
     /// The latest of the times that a partition cannot be restored to.
     pub gaps: Vec<Gap>,
     /// The last drill.
@@ -53,10 +55,10 @@ pub struct BackupStatus {
 }
 
 /// Times that a partition cannot be restored to, because it lost records before they were uploaded.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Gap {
-    /// The topic and the number of the partition.
+    /// The topic and the number of the partition, or a description of several.
     pub partition: String,
     /// The last restorable time before the gap.
     pub after_ms: i64,

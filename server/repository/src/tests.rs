@@ -11,13 +11,14 @@ struct Rig {
     objects: Rc<MemoryObjects>,
     repository: Repository,
     manifest: Manifest,
+    session: u64,
 }
 
 impl Rig {
     async fn with_cuts(count: u64) -> Result<Self> {
         let objects = Rc::new(MemoryObjects::default());
         let repository = Repository::create(objects.clone(), &KEY, 1).await?;
-        let mut rig = Self { objects, repository, manifest: Manifest::default() };
+        let mut rig = Self { objects, repository, manifest: Manifest::default(), session: 0 };
         for _ in 0..count {
             rig.grow().await?;
         }
@@ -59,13 +60,18 @@ impl Rig {
             checkpoint: 1,
             time_ms,
             first_ms: 5000,
-            points: vec![Point { cut: number, time_ms, groups_end: 18 }],
+            points: vec![Point { cut: number, time_ms, groups_end: 18, session: self.session }],
             generations: changes.into_iter().map(generation).collect(),
-            drill: None,
+            ..Cut::default()
         };
         self.repository.write_cut(number, self.repository.cipher.seal(&cut).into()).await?;
         self.manifest.apply(cut);
         Ok(())
+    }
+
+    async fn merge(&self, object: ObjectId, avoided: &[String]) -> Result<Vec<Merged>> {
+        let planned = plan_merge(&self.manifest, &avoided.iter().cloned().collect());
+        merge(&self.repository, object, planned, async |frames| frames.check()).await
     }
 
     async fn faults(&self) -> Vec<Error> {
@@ -141,7 +147,7 @@ fn merge_keeps_the_blocks_and_frees_their_objects() -> Result<()> {
         let mut rig = Rig::with_cuts(70).await?;
         let before = batches(&rig.repository, GROUPS[1]).await?;
         let object = ObjectId { cut: 71, nonce: 1, bytes: 0 };
-        let merged = merge(&rig.repository, object, plan_merge(&rig.manifest)).await?;
+        let merged = rig.merge(object, &[]).await?;
         rig.commit(merged).await?;
         assert!(rig.manifest.generations().all(|it| it.extents.len() == 2 + 6));
         let unneeded = garbage(&rig.repository, &rig.manifest).await?;
@@ -159,12 +165,12 @@ fn copy_follows_its_source_and_refuses_damage() -> Result<()> {
         let (mut rig, other) = (Rig::with_cuts(2).await?, Rc::new(MemoryObjects::default()));
         for _ in 0..3 {
             rig.grow().await?;
-            copy(&rig.repository, other.clone(), &KEY, &mut |_| ()).await?;
+            copy(&rig.repository, other.clone(), false, &mut |_| ()).await?;
         }
         rig.grow().await?;
         let last = ObjectId { cut: 6, ..ObjectId::default() }.name();
         rig.objects.0.borrow_mut().insert(last, "other".into());
-        let refused = copy(&rig.repository, other.clone(), &KEY, &mut |_| ()).await;
+        let refused = copy(&rig.repository, other.clone(), false, &mut |_| ()).await;
         assert!(matches!(refused, Err(Error::Damaged { .. })));
         let copied = Repository::open(other, &KEY).await?;
         assert_eq!(batches(&copied, GROUPS[0]).await?.len(), 5);
@@ -189,4 +195,70 @@ fn thinned_points_restore_the_same_times() -> Result<()> {
     }
     assert!([4999, 5_000_001].iter().all(|ms| thinned.moment(Some(*ms), false).is_err()));
     Ok(())
+}
+
+/// Changes the last byte of an object.
+fn damage(objects: &MemoryObjects, name: &str) {
+    objects.0.borrow_mut().entry(name.into()).and_modify(|old| {
+        let mut new = old.to_vec();
+        new[old.len() - 1] ^= 1;
+        *old = new.into();
+    });
+}
+
+#[test]
+fn loss_of_the_last_cuts_is_noticed_and_not_copied() -> Result<()> {
+    block_on(async {
+        let (rig, other) = (Rig::with_cuts(5).await?, Rc::new(MemoryObjects::default()));
+        rig.objects.0.borrow_mut().retain(|name, _| !("cuts/000000000004".."d").contains(&&**name));
+        let missing = Error::Missing("cuts/000000000004".into());
+        assert_eq!(copy(&rig.repository, other, false, &mut |_| ()).await, Err(missing.clone()));
+        assert_eq!(rig.faults().await, [missing]);
+        Ok(())
+    })
+}
+
+#[test]
+fn copy_repairs_its_destination() -> Result<()> {
+    block_on(async {
+        let (rig, other) = (Rig::with_cuts(2).await?, Rc::new(MemoryObjects::default()));
+        copy(&rig.repository, other.clone(), false, &mut |_| ()).await?;
+        let copied = Repository::open(other.clone(), &KEY).await?;
+        let data = ObjectId { cut: 1, ..ObjectId::default() }.name();
+        for (name, repairs) in [("cuts/000000000002", false), (&data, true)] {
+            damage(&other, name);
+            assert_ne!(verify(&copied, &mut |_| ()).await?.1, []);
+            copy(&rig.repository, other.clone(), repairs, &mut |_| ()).await?;
+            assert_eq!(verify(&copied, &mut |_| ()).await?.1, []);
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn merge_neither_spreads_damage_nor_stops_at_it() -> Result<()> {
+    block_on(async {
+        let rig = Rig::with_cuts(40).await?;
+        let [damaged, new] = [2, 41].map(|cut| ObjectId { cut, ..ObjectId::default() });
+        damage(&rig.objects, &damaged.name());
+        let refused = rig.merge(new, &[]).await;
+        assert!(matches!(refused, Err(Error::Damaged { name, .. }) if name == damaged.name()));
+        assert_eq!(rig.merge(new, &[damaged.name()]).await?.len(), GROUPS.len());
+        Ok(())
+    })
+}
+
+#[test]
+fn times_of_a_pause_are_refused_also_after_thinning() -> Result<()> {
+    block_on(async {
+        let mut rig = Rig::with_cuts(15).await?;
+        rig.session = 1;
+        for _ in 0..900 {
+            rig.commit(Vec::new()).await?;
+        }
+        rig.manifest.apply(rig.manifest.to_checkpoint());
+        let is_restorable = |ms| rig.manifest.moment(Some(ms), false).is_ok();
+        assert_eq!([75_000, 75_001, 79_999, 80_000].map(is_restorable), [true, false, false, true]);
+        Ok(())
+    })
 }

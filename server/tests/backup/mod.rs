@@ -17,3 +17,8 @@ fn restores_equal_the_history_under_kills_of_nodes_and_of_minio() {
     let (minio, port) = (tool("bin/minio"), ports(16).to_string());
     Program::python("backup", "kills.py", &[MILLPOND, &port, minio.to_str().unwrap()]).run();
 }
+
+#[test]
+fn restore_and_undo_work_with_the_other_features() {
+    Program::python("backup", "crossings.py", &[MILLPOND, &ports(4).to_string()]).run();
+}

@@ -3,7 +3,10 @@
 //! - [`request`] sends the commands, and [`status`] prints their replies
 //! - [`key`] reads and creates key files
 //! - [`offline`] verifies and copies a repository without its cluster
+//! - [`undo`] compares two states and an [`interim`] one, which it [`walk`]s, and [`revert`]s each
+//!   difference
 
+mod interim;
 mod key;
 mod offline;
 mod request;
@@ -11,6 +14,7 @@ pub(crate) mod restore;
 mod revert;
 mod status;
 pub(crate) mod undo;
+mod walk;
 
 use crate::{
     fail::{Fail, Result},
@@ -21,7 +25,10 @@ use crate::{
 };
 use clap::{Args, Subcommand};
 use humantime::Duration as Age;
-use millpond_client::{Client, bson::doc};
+use millpond_client::{
+    Client,
+    bson::{Bson, doc},
+};
 use millpond_repository::status::BackupStatus;
 use request::{absolute, send};
 use std::{path::PathBuf, time::Duration};
@@ -63,12 +70,12 @@ pub(crate) struct Enable {
     /// The key that encrypts the backup; a new one is written if the file does not exist
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
-    /// How long a time stays restorable
-    #[arg(long, value_name = "DURATION", default_value = "14d")]
-    keep: Age,
-    /// Interval between drills; 0s for none
-    #[arg(long, value_name = "DURATION", default_value = "1d")]
-    drill_every: Age,
+    /// How long a time stays restorable [default: as before, or 14d]
+    #[arg(long, value_name = "DURATION")]
+    keep: Option<Age>,
+    /// Interval between drills; 0s for none [default: as before, or 1d]
+    #[arg(long, value_name = "DURATION")]
+    drill_every: Option<Age>,
     /// Do not wait for the first backup
     #[arg(long)]
     no_wait: bool,
@@ -100,12 +107,10 @@ impl Enable {
     async fn run(self, client: &Client, out: &mut Out) -> Result {
         let (url, key) = (absolute(&self.url)?, key::read_or_create(&self.key_file, out)?);
         let ms = |age: Age| i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-        let command = doc! {
-            "enableBackup": &url,
-            "key": key::binary(&key),
-            "keepMs": ms(self.keep),
-            "drillEveryMs": ms(self.drill_every),
-        };
+        let mut command = doc! {"enableBackup": &url, "key": key::binary(&key)};
+        for (name, age) in [("keepMs", self.keep), ("drillEveryMs", self.drill_every)] {
+            command.extend(age.map(|age| (name.to_owned(), Bson::from(ms(age)))));
+        }
         let status = send(client, command).await?;
         if self.no_wait {
             return out.either(&status.backup, format!("backing up to {url}"));

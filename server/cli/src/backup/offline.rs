@@ -13,7 +13,7 @@ use clap::Args;
 use humantime::Duration as Age;
 use indicatif::ProgressBar;
 use millpond_objects::Storage;
-use millpond_repository::{Error, Key, Manifest, Progress, Repository, copy, verify};
+use millpond_repository::{Error, Manifest, Progress, Repository, copy, verify};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -41,6 +41,9 @@ pub(crate) struct Copy {
     /// The key of the repository
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
+    /// Read the objects that the copy has already, and replace those that are damaged
+    #[arg(long, conflicts_with = "follow")]
+    repair: bool,
     /// Go on copying at this interval, also after failures
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "1m")]
     follow: Option<Age>,
@@ -52,11 +55,11 @@ impl From<Error> for Fail {
     }
 }
 
-async fn open(url: &str, key_file: &Path) -> Result<(Storage, Key, Repository)> {
+async fn open(url: &str, key_file: &Path) -> Result<(Storage, Repository)> {
     let key = key::read(key_file)?;
     let storage = Storage::start().map_err(|why| Fail::io("start a thread", &why))?;
     let repository = Repository::open(storage.open(&absolute(url)?), &key).await?;
-    Ok((storage, key, repository))
+    Ok((storage, repository))
 }
 
 /// Returns the function that shows the progress, and keeps the last.
@@ -91,7 +94,9 @@ impl Verify {
         let faults = Vec::from_iter(faults.iter().map(Error::to_string));
         value["faults"] = json!(faults);
         let Some(first) = faults.first() else {
-            return out.either(&value, format!("verified {text}"));
+            out.either(&value, format!("verified {text}")).and_then(|()| out.flush())?;
+            let is_empty = Fail::new("nothing can be restored from this repository yet", "");
+            return manifest.last_point().map(drop).ok_or(is_empty);
         };
         if out.json {
             out.value(&value)?;
@@ -109,11 +114,12 @@ impl Verify {
 
 impl Copy {
     pub(super) async fn run(self, out: &mut Out) -> Result {
-        let (storage, key, from) = open(&self.from, &self.key_file).await?;
+        let (storage, from) = open(&self.from, &self.key_file).await?;
         let to = storage.open(&absolute(&self.to)?);
         loop {
             let mut done = Progress::default();
-            let copied = copy(&from, to.clone(), &key, &mut show(&bar(out), &mut done)).await;
+            let copied =
+                copy(&from, to.clone(), self.repair, &mut show(&bar(out), &mut done)).await;
             match copied {
                 Ok(manifest) => {
                     let (value, text) = describe(&manifest, done);

@@ -24,15 +24,12 @@ use std::path::PathBuf;
 /// A restore overwrites nothing, and clients see nothing of it until all is there. It goes on if
 /// this command ends, or a node restarts.
 #[derive(Args)]
-#[command(
-    args_conflicts_with_subcommands = true,
-    after_help = "\
+#[command(after_help = "\
 Examples:
   millpond restore --from /mnt/backups/prod --key-file backup.key
   millpond restore shop.orders --at 2026-01-31T12:00:00Z --as shop.orders_at_noon
   millpond restore shop    # a dropped database, with its last writes
-  millpond restore finish"
-)]
+  millpond restore finish")]
 pub(crate) struct Restore {
     #[command(subcommand)]
     step: Option<Step>,
@@ -90,6 +87,14 @@ pub(super) fn command(
     command
 }
 
+/// Makes a command read the repository with this URL and this key file, if any.
+pub(super) fn add_repository(command: &mut Document, from: Option<(&String, &PathBuf)>) -> Result {
+    if let Some((url, key_file)) = from {
+        command.extend(doc! {"from": absolute(url)?, "key": key::binary(&key::read(key_file)?)});
+    }
+    Ok(())
+}
+
 impl Restore {
     pub(crate) async fn run(self, global: &Global, out: &mut Out) -> Result {
         let client = &Remote::connect(global).await?.client;
@@ -103,11 +108,7 @@ impl Restore {
             None => {
                 let at = self.at.map(|it| it.0);
                 let mut command = command(self.name.as_deref(), at, self.new_name.as_deref());
-                if let Some((url, key_file)) = self.from.as_ref().zip(self.key_file.as_ref()) {
-                    command.extend(
-                        doc! {"from": absolute(url)?, "key": key::binary(&key::read(key_file)?)},
-                    );
-                }
+                add_repository(&mut command, self.from.as_ref().zip(self.key_file.as_ref()))?;
                 command.extend(doc! {"incomplete": self.incomplete, "offsetGap": self.offset_gap, "skipVerification": self.skip_verification});
                 command
             }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Show the restorable times, gaps and the last drill
 ///
-/// Exits with 1 if the backup is off or too old, or if the last drill has failed.
+/// Exits with 1 if the backup is off, too old or damaged, or if the last drill has failed.
 #[derive(Args)]
 pub(crate) struct Status {
     /// The age of the latest restorable time from which the backup is too old
@@ -37,11 +37,16 @@ impl Status {
         }
         out.flush()?;
         if age.is_none_or(|age| age > *self.max_age) {
-            let message =
-                if age.is_some() { "the backup is too old" } else { "no backup is complete yet" };
+            let message = match age {
+                Some(_) => "the backup is too old",
+                None if backup.is_failing => "the backup is failing",
+                None => "no backup is complete yet",
+            };
             return Err(Fail::new(message, backup.problem.clone().unwrap_or_default()));
         } else if backup.drill.as_ref().is_some_and(|drill| drill.error.is_some()) {
             return Err(Fail::new("the last drill has failed", "run `millpond backup verify`"));
+        } else if let Some(damage) = &backup.damage {
+            return Err(Fail::new(damage.clone(), "run `millpond backup verify`"));
         }
         Ok(())
     }
@@ -54,7 +59,8 @@ fn print(backup: &BackupStatus, age: Option<Duration>, out: &mut Out) -> Result 
         let age = format_duration(Duration::from_secs(age.as_secs()));
         format!("{} to {} ({age} ago)", show_time(first), show_time(last))
     });
-    line("restorable", times.unwrap_or_else(|| "nothing yet".into()))?;
+    let without = if backup.is_failing { "unknown" } else { "nothing yet" };
+    line("restorable", times.unwrap_or_else(|| without.into()))?;
     line(
         "kept for",
         format_duration(Duration::from_millis(backup.keep_ms.max(0) as u64)).to_string(),

@@ -138,6 +138,20 @@ impl Metadata {
         self.options.contains_key("viewOn")
     }
 
+    pub(crate) fn is_time_series(&self) -> bool {
+        self.options.contains_key("timeseries")
+    }
+
+    pub(crate) fn is_capped(&self) -> bool {
+        self.options.get_bool("capped").unwrap_or(false)
+    }
+
+    /// Returns the paths of the shard key's fields; none if the collection is not sharded.
+    pub(crate) fn shard_key(&self) -> Vec<String> {
+        let key = self.sharding.as_ref().and_then(|it| it.get_document("key").ok());
+        key.into_iter().flat_map(Document::keys).cloned().collect()
+    }
+
     /// Creates the collection, its shards and its indexes, and returns the failures of the last two.
     /// A collection that exists keeps its options.
     pub(crate) async fn restore(

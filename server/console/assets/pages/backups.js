@@ -61,6 +61,7 @@ function Backup({ backup, nowMs }) {
   const drill = html`<${Button} label="Run a drill" action=${() => send("drillBackup")} />`;
   return html`<${Section} title=${backup.url} actions=${drill}>
     <${Facts} of=${facts} />
+    ${backup.damage && html`<${Notice} tone="warn">${backup.damage}<//>`}
     ${backup.problem && html`<${Notice} tone="warn">${backup.problem}<//>`}
     <${Drill} backup=${backup} />
     ${backup.gaps.length > 0 && html`<${Table} label="Gaps" rows=${backup.gaps} columns=${columns} />`}

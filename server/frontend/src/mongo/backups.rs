@@ -3,7 +3,7 @@
 use super::call::{Call, Result};
 use millpond_backup::{Backups, Outcome};
 use millpond_bson::json;
-use millpond_metadata::catalog::{Backup, Location, RestoreRequest};
+use millpond_metadata::catalog::{Location, RestoreRequest};
 use millpond_mongo::command::{
     backup::{self, Enable, Place, Restore},
     diagnostic,
@@ -12,7 +12,7 @@ use millpond_partition::failure::internal;
 
 pub(super) async fn enable(call: &Call<'_>) -> Result {
     let Enable { place, keep_ms, drill_every_ms } = backup::enable(call.request)?;
-    reply(backups(call).enable(Backup { location: location(place), keep_ms, drill_every_ms })).await
+    reply(backups(call).enable(location(place), keep_ms, drill_every_ms)).await
 }
 
 pub(super) async fn restore(call: &Call<'_>) -> Result {

@@ -39,6 +39,8 @@ pub struct Backup {
     pub keep_ms: i64,
     /// The interval between drills, in milliseconds; 0 for none.
     pub drill_every_ms: i64,
+    /// Random. It stays for as long as the backup goes to this repository without a pause.
+    pub session: u64,
 }
 
 /// What a restore is to do.
@@ -85,7 +87,7 @@ pub struct Restore {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestoreState {
-    /// It reads the objects that it needs, and has written nothing.
+    /// It reserves the names of its topics, and reads the objects that it needs.
     #[default]
     Verifying,
     /// It fills its topics.
@@ -164,6 +166,20 @@ impl Catalog {
         }
     }
 
+    /// Fails if a restore still fills a topic.
+    pub(super) fn check_unlocked(&self, topic: &Topic) -> Result<(), CatalogError> {
+        if self.hold_of(topic) == Hold::Locked {
+            return Err(refuse(&format!("{} is being restored: cancel that instead", topic.name)));
+        }
+        Ok(())
+    }
+
+    /// Returns the group after all that have ever existed.
+    #[must_use]
+    pub fn groups_end(&self) -> u64 {
+        self.ids.group
+    }
+
     /// Plans a change. New topics have `replication` replicas (0 for the default), unless a user
     /// chose a number that this cluster can provide.
     pub fn plan_backup(
@@ -190,7 +206,8 @@ impl Catalog {
                 vec![records::restore(&restore)]
             }
             BackupChange::Create(id, topics) => {
-                self.running(*id, &RestoreState::Copying)?;
+                self.running(*id, &RestoreState::Verifying)
+                    .or_else(|_| self.running(*id, &RestoreState::Copying))?;
                 return self.plan_restored_topics(*id, topics, replication, log_dirs);
             }
             BackupChange::Grant(id, source) => {
@@ -266,22 +283,33 @@ impl Catalog {
         }
         let chosen = like.partitions.first().filter(|_| like.has_chosen_replication);
         let chosen = chosen.and_then(|it| self.check_replication("", it.replication() as u32).ok());
+        let replication =
+            chosen.map_or_else(|| self.check_replication(&like.name, replication), Ok)?;
+        let mut settings = like.settings.clone();
+        // A topic with fewer replicas than before must still accept writes.
+        let needed = settings.insync_min;
+        if needed > replication / 2 + 1
+            && needed <= like.partitions.first().map_or(0, |it| it.replication())
+        {
+            let majority = (replication / 2 + 1).to_string();
+            settings = settings.with([("min.insync.replicas", &*majority)])?;
+        }
         let topic = Topic {
             restored_by: id,
             has_chosen_replication: chosen.is_some(),
             collection: like.collection.clone(),
-            ..Topic::new(&like.name, false, like.settings.clone())
+            ..Topic::new(&like.name, false, settings)
         };
-        let replication =
-            chosen.map_or_else(|| self.check_replication(&like.name, replication), Ok)?;
         Ok(self.planned_topic(topic, &NewReplicas::Chosen { partitions, replication }, log_dirs))
     }
 
     /// Returns the records of each user, ACL and quota that only `source` has.
     fn missing_rights<'a>(&'a self, source: &'a Self) -> impl Iterator<Item = Vec<Record>> {
-        let users = source.users().filter(|(name, _)| self.user(name).is_none());
-        let users = users.map(|(name, credentials)| {
-            let keys = credentials.iter().map(|(how, it)| records::user(name, *how, Some(it)));
+        let known = self.users_of(None);
+        let users = source.users_of(None).into_iter().filter(move |name| !known.contains(name));
+        let users = users.map(|name| {
+            let credentials = source.user(name).into_iter().flatten();
+            let keys = credentials.map(|(how, it)| records::user(name, *how, Some(it)));
             let account = source.accounts.get(name).map(|it| records::account(name, Some(it)));
             keys.chain(account).collect()
         });

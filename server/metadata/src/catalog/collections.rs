@@ -261,6 +261,7 @@ impl Catalog {
         let mut moves = Moves::new(self, time);
         for (at, (closure, topic)) in found.into_iter().enumerate() {
             let fate = if Some(at) == last { Fate::DroppedWithDatabase } else { Fate::Dropped };
+            self.check_unlocked(topic)?;
             moves.hide(topic, closure, fate)?;
         }
         Ok(moves.finish(None))

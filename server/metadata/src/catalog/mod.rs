@@ -571,6 +571,7 @@ impl Catalog {
         {
             return Err(CatalogError::Outdated { name: request.name.clone() });
         }
+        self.check_unlocked(topic)?;
         let ids = self.ids.after_deletion();
         Ok(Plan {
             records: vec![records::topic_tombstone(&topic.name), records::ids(ids)],

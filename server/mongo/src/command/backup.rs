@@ -23,9 +23,9 @@ pub struct Enable<'a> {
     /// The repository.
     pub place: Place<'a>,
     /// How long a time stays restorable, in milliseconds.
-    pub keep_ms: i64,
+    pub keep_ms: Option<i64>,
     /// The interval between drills, in milliseconds; 0 for none.
-    pub drill_every_ms: i64,
+    pub drill_every_ms: Option<i64>,
 }
 
 /// The arguments of `restore`.
@@ -56,14 +56,14 @@ pub fn enable(request: &Request) -> Result<Enable<'_>> {
     let url = request.value().as_str();
     let url =
         url.ok_or_else(|| Error::type_mismatch("'enableBackup' must be the repository's URL"))?;
-    let keep_ms = keep_ms.unwrap_or(14 * DAY_MS);
-    if !(KEEP_MS_MIN..=KEEP_MS_MAX).contains(&keep_ms) {
+    if keep_ms.is_some_and(|ms| !(KEEP_MS_MIN..=KEEP_MS_MAX).contains(&ms)) {
         return Err(Error::bad_value(
             "backups are kept for at least a minute, and at most 100 years",
         ));
     }
-    let drill_every_ms = drill_every_ms.unwrap_or(DAY_MS).min(KEEP_MS_MAX) as i64;
-    Ok(Enable { place: place(url, key)?, keep_ms: keep_ms as i64, drill_every_ms })
+    let [keep_ms, drill_every_ms] =
+        [keep_ms, drill_every_ms].map(|ms| Some(ms?.min(KEEP_MS_MAX) as i64));
+    Ok(Enable { place: place(url, key)?, keep_ms, drill_every_ms })
 }
 
 /// Parses `restore`.

@@ -3,13 +3,14 @@
 use millpond_runtime::{GroupId, Offset, Runtime, rt::timeout};
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeMap,
     time::Duration,
 };
 use tokio::sync::{Notify, watch};
 
 /// How long a deletion waits for the backup to save what it deletes.
 pub(crate) const DELETION_WAIT: Duration = Duration::from_secs(10);
-/// The arrivals that a core remembers. At that number, the older half is thinned out.
+/// The arrivals that a core remembers. At that number, it thins them out.
 const ARRIVALS_MAX: usize = 128 << 10;
 
 /// The time at which a leader appended a client's batch.
@@ -28,10 +29,12 @@ pub struct Arrival {
 pub struct BackupLink {
     is_on: Cell<bool>,
     arrivals: RefCell<Vec<Arrival>>,
+    /// By log: the last start offset that a client has set, and when.
+    pub trims: RefCell<BTreeMap<GroupId, (Offset, i64)>>,
     /// The number of cuts that were requested.
     requested: Cell<u64>,
     request: Notify,
-    /// The requests that are served; `None` while this core makes no cuts.
+    /// The requests that are served; `None` while the backup is off, or makes no progress.
     served: watch::Sender<Option<u64>>,
 }
 
@@ -45,17 +48,14 @@ impl BackupLink {
         self.is_on.set(is_on);
         if !is_on {
             self.arrivals.take();
+            self.trims.take();
         }
     }
 
     pub(crate) fn note_arrival(&self, arrival: Arrival) {
         let mut all = self.arrivals.borrow_mut();
-        if all.len() >= ARRIVALS_MAX {
-            let mut index = 0;
-            all.retain(|_| {
-                index += 1;
-                index % 2 == 1 || index > ARRIVALS_MAX / 2
-            });
+        if all.len() >= ARRIVALS_MAX && all.len().is_power_of_two() {
+            thin_out(&mut all);
         }
         all.push(arrival);
     }
@@ -65,7 +65,8 @@ impl BackupLink {
         self.arrivals.borrow_mut().retain(keep);
     }
 
-    /// Waits for a cut that begins after this call, if this core makes cuts, and for a bounded time.
+    /// Waits for a cut that begins after this call, for a bounded time. Only the leader of the
+    /// catalog makes cuts.
     pub async fn await_cut(&self, rt: &Runtime) {
         self.requested.update(|count| count + 1);
         let (own, mut served) = (self.requested.get(), self.served.subscribe());
@@ -90,5 +91,31 @@ impl BackupLink {
     /// Sets how many requests are served. With `None`, no request waits.
     pub fn set_served(&self, requests: Option<u64>) {
         self.served.send_replace(requests);
+    }
+}
+
+/// Keeps of each log one arrival per period, and doubles the period until half of all are gone. A
+/// restore can then have records that are one period too late.
+fn thin_out(all: &mut Vec<Arrival>) {
+    let wanted = all.len() / 2;
+    for shift in 1..32 {
+        let mut periods = BTreeMap::new();
+        all.retain(|it| periods.insert(it.group, it.ms >> shift) != Some(it.ms >> shift));
+        if all.len() <= wanted {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thinning_keeps_the_only_arrival_of_a_quiet_log() {
+        let arrival = |ms| Arrival { group: GroupId((ms == 3).into()), offset: Offset(0), ms };
+        let mut all = Vec::from_iter((0..8).map(arrival));
+        thin_out(&mut all);
+        assert!(all.iter().map(|it| it.ms).eq([0, 3, 4]));
     }
 }

@@ -9,11 +9,11 @@ use crate::collection::options_of;
 use crate::error::{DocumentError, Result};
 use crate::{op::Caller, retry::Retries, target::Target};
 use millpond_metadata::catalog::DROPPED;
-use millpond_metadata::catalog::{Collection, Holder, Namespace, is_hidden};
+use millpond_metadata::catalog::{Collection, Hold, Holder, Namespace, is_hidden};
 use millpond_query::Code;
 use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout};
 use millpond_shard::CommitTime;
-use millpond_shard::{ReadConcern, transaction::write_conflict};
+use millpond_shard::{ReadConcern, time::AHEAD_MS_MAX, transaction::write_conflict};
 use std::{rc::Rc, sync::Arc, time::Duration};
 
 /// Length of a lease on the catalog. It outlasts a usual election of the catalog's leader.
@@ -69,8 +69,18 @@ impl Metadata<'_> {
         namespace: &Namespace,
         concern: ReadConcern,
     ) -> Result<Option<Target>> {
-        let present = self.resolve(namespace).await?;
+        let mut present = self.resolve(namespace).await?;
         let ReadConcern::At(time) = concern else { return Ok(present) };
+        // A vacant name has no shard that gives later times to its next writes. So the snapshot is
+        // final only when all clocks have passed it.
+        let passed = CommitTime::from_ms(time.ms() + AHEAD_MS_MAX);
+        if present.is_none()
+            && self.caller.transaction.is_none()
+            && passed.ms() >= self.cluster().cluster_ms()
+        {
+            self.pass(passed).await;
+            present = self.resolve(namespace).await?;
+        }
         if present.is_none() && self.was_view(namespace, time) {
             let message = format!("the view {namespace} was dropped after that time");
             return Err(DocumentError::failed(Code::SNAPSHOT_UNAVAILABLE, message));
@@ -105,21 +115,24 @@ impl Metadata<'_> {
         }
     }
 
-    /// Returns the collections of a database, in the order of their topics.
+    /// Returns the collections of a database, in the order of their topics, without those that a
+    /// restore still fills.
     pub async fn resolve_all(self, database: &str) -> Result<Vec<Target>> {
         self.catch_up().await?;
         let mut all: Vec<Target> = Vec::new();
         loop {
             let after = all.last().map(|last| last.collection.namespace.topic().into_owned());
             let before = all.len();
-            for (topic, collection) in self
-                .router
-                .catalog
-                .borrow()
-                .collections_of(database, after.as_deref())
-                .take(LISTED_AT_ONCE)
             {
-                all.push(Target { topic_id: topic.topic_id, collection: Arc::clone(collection) });
+                let catalog = self.router.catalog.borrow();
+                let listed = catalog.collections_of(database, after.as_deref());
+                let open = listed.filter(|(topic, _)| catalog.hold_of(topic) != Hold::Locked);
+                for (topic, collection) in open.take(LISTED_AT_ONCE) {
+                    all.push(Target {
+                        topic_id: topic.topic_id,
+                        collection: Arc::clone(collection),
+                    });
+                }
             }
             if all.len() < before + LISTED_AT_ONCE {
                 return Ok(all);

@@ -10,13 +10,13 @@ import itertools
 import os
 import random
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
 import threading
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 from common import committed, consumer, read, reported, shell
@@ -49,9 +49,9 @@ class Minio:
 
     def is_ready(self):
         try:
-            with socket.create_connection(S3.split(":"), 5) as link:
-                link.sendall(b"GET /minio/health/cluster HTTP/1.0\r\n\r\n")
-                return b" 200 " in link.recv(100)
+            with closing(HTTPConnection(S3, timeout=5)) as link:
+                link.request("GET", "/minio/health/cluster")
+                return link.getresponse().status == 200
         except OSError:
             return False
 

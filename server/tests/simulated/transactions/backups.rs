@@ -25,7 +25,7 @@ use crate::{
 use futures_lite::future::block_on;
 use millpond_backup::Backups;
 use millpond_batch::Record;
-use millpond_metadata::catalog::{Backup, Location, RestoreRequest};
+use millpond_metadata::catalog::{Location, RestoreRequest};
 use millpond_node::meta::Change;
 use millpond_repository::{
     Repository,
@@ -100,11 +100,10 @@ impl Cluster {
     }
 
     fn enable_backup(&self, keep: Duration) {
-        let settings =
-            || Backup { location: location(), keep_ms: keep.as_millis() as i64, drill_every_ms: 0 };
-        self.on_any_core("the backup is on", |core| {
-            let settings = settings();
-            async move { Backups(&core).enable(settings).await.ok() }
+        let keep_ms = Some(keep.as_millis() as i64);
+        self.on_any_core("the backup is on", |core| async move {
+            let enabled = Backups(&core).enable(location(), keep_ms, Some(0)).await;
+            enabled.ok()
         });
     }
 
@@ -117,7 +116,7 @@ impl Cluster {
         let now_ms = self.status().now_ms;
         self.until("the backup is complete", || {
             let backup = self.status().backup.unwrap();
-            if backup.last_ms >= Some(now_ms) { Ok(backup) } else { Err(backup) }
+            if backup.last_ms >= Some(now_ms) { Ok(backup) } else { Err(Box::new(backup)) }
         })
     }
 
@@ -151,7 +150,7 @@ impl Cluster {
                 return Ok(restore);
             }
             meanwhile();
-            Err(restore)
+            Err(Box::new(restore))
         });
         ended.problem.map_or(Ok(ended.time_ms), Err)
     }
@@ -423,8 +422,8 @@ fn damage_fails_a_drill_and_a_restore_that_has_written_nothing() {
     bucket.objects.0.borrow_mut().entry(last.clone()).and_modify(|old| *old = zeros(old));
     assert!(cluster.drill().unwrap_err().contains(&last));
     let target = cluster.successor(1);
-    let epoch = || target.nodes.cores.all()[0].1.catalog.borrow().epoch();
-    let before = epoch();
+    let topics = || target.nodes.cores.all()[0].1.catalog.borrow().topics().count();
+    let before = topics();
     assert!(target.restore(RestoreRequest::default(), || ()).unwrap_err().contains(&last));
-    assert_eq!(epoch(), before);
+    assert_eq!(topics(), before);
 }

@@ -255,3 +255,22 @@ impl Receipts {
         }
     }
 }
+
+#[test]
+fn snapshot_of_a_vacant_name_does_not_change_when_the_collection_is_created() {
+    let cluster = super::cluster::Cluster::empty(1, 3, 1, 0);
+    let workload = cluster.workload.clone();
+    let [first, second] = cluster.on_any_core("both snapshots are read", |core| {
+        let command = Command { core, caller: <_>::default(), workload: workload.clone() };
+        async move {
+            // The time of a node whose clock is ahead.
+            let concern =
+                ReadConcern::At(CommitTime::from_ms(command.core.cluster_time().ms() + 200));
+            let first = command.receipts(&namespace(), concern).await.ok()?;
+            let statements = vec![Statement::Insert(doc! {"_id": 1_i64})];
+            command.write_receipts(Write { statements, ..Write::default() }).await.ok()?;
+            Some([first, command.receipts(&namespace(), concern).await.ok()?])
+        }
+    });
+    assert_eq!(first, second);
+}

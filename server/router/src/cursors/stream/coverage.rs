@@ -1,7 +1,7 @@
 //! The collections that a change stream covers.
 
 use crate::collection::options_of;
-use millpond_metadata::catalog::{Catalog, Collection, DROPPED, Namespace, STAGING, Topic};
+use millpond_metadata::catalog::{Catalog, Collection, DROPPED, Hold, Namespace, STAGING, Topic};
 use millpond_query::{Code, Error, ResumeToken, TokenKind};
 use millpond_shard::ShardId;
 
@@ -82,6 +82,7 @@ impl Coverage {
     pub(crate) fn shards(&self, catalog: &Catalog) -> Vec<ShardId> {
         let of_topic = |topic: &Topic| {
             let covered = topic.collection.as_deref().filter(|it| self.covers(it));
+            let covered = covered.filter(|_| catalog.hold_of(topic) != Hold::Locked);
             let (topic_id, count) = (topic.topic_id, covered.map_or(0, Collection::shard_count));
             (0..count).map(move |number| ShardId { topic_id, number })
         };

@@ -13,7 +13,7 @@ use super::{
 use crate::collection::{options_of, shard_key_of};
 use millpond_bson::{Document, doc};
 use millpond_metadata::catalog::{
-    Catalog, Collection, Departure, Fate, Namespace, Renamed, is_hidden,
+    Catalog, Collection, Departure, Fate, Hold, Namespace, Renamed, is_hidden,
 };
 use millpond_query::{Code, Error, ResumeToken, TokenKind};
 use millpond_runtime::GroupId;
@@ -26,6 +26,8 @@ struct Arrival<'a> {
     group: GroupId,
     collection: Arc<Collection>,
     renamed: Option<&'a Renamed>,
+    /// The time after which its changes are reported.
+    since: CommitTime,
 }
 
 /// The covered collections.
@@ -39,6 +41,8 @@ pub(super) struct Roster {
     since: CommitTime,
     /// The tenures that have not ended, by the ids of their topics.
     known: BTreeMap<u64, Arc<Collection>>,
+    /// The topics of the collections that a restore still fills.
+    locked: Vec<u64>,
     /// The number of tenures that the stream has begun to read.
     arrivals: u64,
     /// The highest ids seen. Those of further topics and departures are higher.
@@ -69,6 +73,7 @@ impl Roster {
             notices: if start.kind == TokenKind::Notice { start.offset } else { 0 },
             since: merge.horizon(),
             known: BTreeMap::new(),
+            locked: Vec::new(),
             arrivals: 0,
             last_topic_id: 0,
             last_departure: 0,
@@ -99,14 +104,22 @@ impl Roster {
             self.depart(departure, catalog, merge)?;
         }
         self.follow_options(catalog, merge)?;
-        for topic in catalog.topics_after(self.last_topic_id) {
-            self.last_topic_id = topic.topic_id;
-            if let Some(collection) = topic.collection.clone().filter(|it| self.coverage.covers(it))
+        let locked = std::mem::take(&mut self.locked).into_iter();
+        let locked = locked.filter_map(|id| Some((catalog.topic_by_id(id)?, true)));
+        let new = catalog.topics_after(self.last_topic_id).map(|it| (it, it.restored_by != 0));
+        for (topic, is_restored) in locked.chain(new) {
+            self.last_topic_id = topic.topic_id.max(self.last_topic_id);
+            if catalog.hold_of(topic) == Hold::Locked {
+                self.locked.push(topic.topic_id);
+            } else if let Some(collection) =
+                topic.collection.clone().filter(|it| self.coverage.covers(it))
             {
+                // A restored collection brings changes of times that the stream has passed.
+                let since = if is_restored { merge.horizon() } else { self.since };
                 topic.renamed.iter().try_for_each(|it| self.check_former_name(it, catalog))?;
                 let (topic_id, group) = (topic.topic_id, topic.partitions[0].group);
                 let arrival =
-                    Arrival { topic_id, group, collection, renamed: topic.renamed.as_ref() };
+                    Arrival { topic_id, group, collection, renamed: topic.renamed.as_ref(), since };
                 self.arrive(arrival, catalog, merge);
             }
         }
@@ -148,9 +161,9 @@ impl Roster {
 
     /// Starts to read a tenure.
     fn arrive(&mut self, arrival: Arrival<'_>, catalog: &Catalog, merge: &mut Merge) {
-        let Arrival { topic_id, group, collection, renamed } = arrival;
+        let Arrival { topic_id, group, collection, renamed, since } = arrival;
         let (name, began) = (&collection.namespace, CommitTime(renamed.map_or(0, |it| it.time)));
-        merge.add_feeds(topic_id, group, &collection, began.max(self.since));
+        merge.add_feeds(topic_id, group, &collection, began.max(since));
         match renamed {
             Some(Renamed { from, .. }) if began >= self.since => {
                 let token = removal(began.max(merge.horizon()), collection.uuid);
@@ -198,7 +211,9 @@ impl Roster {
                 Some(now) => {
                     let collection = Collection { namespace: namespace.clone(), ..now.clone() };
                     let (collection, renamed) = (Arc::new(collection), departure.arrival.as_ref());
-                    self.arrive(Arrival { topic_id, group, collection, renamed }, catalog, merge);
+                    let arrival =
+                        Arrival { topic_id, group, collection, renamed, since: self.since };
+                    self.arrive(arrival, catalog, merge);
                 }
                 None if until > self.since => return Err(purged(namespace)),
                 None => {}
