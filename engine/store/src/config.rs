@@ -103,6 +103,11 @@ impl StoreConfig {
         self.open_files_max - self.reads_max - OTHER_FILES
     }
 
+    /// Returns the memory for ranges that scans can skip.
+    pub(crate) fn empty_ranges_bytes(&self) -> usize {
+        (self.memtable_bytes / 32).max(4 << 10)
+    }
+
     /// Returns the time before which entries of `tree` have expired.
     pub(crate) fn expired_before(&self, tree: Tree, horizon: Time) -> Time {
         let expiry = self.expiry.iter().find(|expiry| expiry.tree == tree);

@@ -54,6 +54,18 @@ impl<'a> Cursor<'a> {
         Ok(())
     }
 
+    /// Seeks a target beyond all entries that the cursor has passed, within its block if possible.
+    pub(crate) async fn skip_to(
+        &mut self,
+        target: SortKey<'_>,
+        direction: Direction,
+    ) -> Result<()> {
+        if self.current.as_mut().is_none_or(|current| current.seek(target, direction)) {
+            return Ok(());
+        }
+        self.seek(target, direction).await
+    }
+
     /// Moves to the next entry in `direction`.
     pub(crate) async fn step(&mut self, direction: Direction) -> Result<()> {
         let Some(current) = &mut self.current else { return Ok(()) };

@@ -37,7 +37,7 @@
 //! 3. The [`shared`] state of an open store, its [`status`] and [`recovery`]; the [`cursor`].
 //! 4. Files: [`manifest`], [`table`], the [`disk`] below them. [`inspect`] dumps them offline.
 //! 5. State and decisions, without I/O: [`memtable`], [`memtables`], [`incarnations`], [`levels`],
-//!    [`pick`], [`retention`], [`cache`].
+//!    [`pick`], [`retention`], [`cache`], [`gaps`], [`empty_ranges`].
 //! 6. Encodings: [`batch`], [`block`], [`entry`], [`filter`], [`frame`].
 //! 7. Shared values: [`types`], [`config`], [`error`], [`stats`].
 
@@ -47,10 +47,12 @@ mod cache;
 mod config;
 mod cursor;
 mod disk;
+mod empty_ranges;
 mod entry;
 mod error;
 mod filter;
 mod frame;
+mod gaps;
 mod get;
 mod incarnations;
 pub mod inspect;

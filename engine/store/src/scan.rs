@@ -5,6 +5,7 @@ use crate::{
     disk::Pacer,
     entry::{self, Entry, PREFIX_BYTES, SortKey, successor},
     error::Result,
+    gaps::{Gaps, KeyState},
     levels::{Levels, overlapping},
     shared::Shared,
     table::{reader::Access, run_cursor::RunCursor},
@@ -17,6 +18,8 @@ use std::ops::{Bound, Range};
 const EXAMINED_BYTES_MAX: usize = 1 << 20;
 /// Keys, returned or not, at which a page ends.
 const EXAMINED_KEYS_MAX: usize = 4096;
+/// Bytes of entries as which the skip of an empty range counts.
+const SKIP_BYTES: usize = 4 << 10;
 /// Versions of one key that a cursor steps over before it seeks instead.
 const STEPS_MAX: usize = 8;
 /// Bytes of further rows for which a page allocates memory when it copies its first one.
@@ -112,29 +115,42 @@ pub(crate) async fn read_page(shared: &Shared, scan: &Scan) -> Result<Page> {
     let _permit = shared.scans.acquire().await;
     shared.status.check_open()?;
     let (horizon, now) = shared.incarnations.borrow().check_readable(scan.incarnation, scan.at)?;
-    let (range, levels) = (scan.range(), shared.levels());
-    let mut cursors = open_cursors(shared, &levels, &range, scan.direction);
+    let (watch, levels) = (shared.empty_ranges.borrow_mut().watch(scan.range()), shared.levels());
+    let range = &watch.keys;
+    let mut cursors = open_cursors(shared, &levels, range, scan.direction);
     let start = if scan.direction == Direction::Forward { &range.start } else { &range.end };
     for cursor in &mut cursors {
         cursor.seek(SortKey::new(start, Time::LATEST), scan.direction).await?;
     }
 
     let mut page = PageBuilder::new(scan, now, shared.config.expired_before(scan.tree, horizon));
-    let (mut key, mut pacer) = (Vec::new(), Pacer::new(&*shared.disk));
+    let mut gaps = Gaps::new(&shared.empty_ranges, &watch, scan.direction, page.at, now);
+    let (mut key, mut pacer, mut resume) = (Vec::new(), Pacer::new(&*shared.disk), None);
     let is_in_range = |key: &&[u8]| (&range.start[..]..&range.end[..]).contains(key);
     while let Some(next) = next_key(&cursors, scan.direction).filter(is_in_range) {
         if page.is_full() {
-            return Ok(page.finish(Some(Bytes::copy_from_slice(&key[PREFIX_BYTES..]))));
+            resume = Some(Bytes::copy_from_slice(&key[PREFIX_BYTES..]));
+            break;
         }
         next.clone_into(&mut key);
         let examined_before = page.examined_bytes;
-        for cursor in &mut cursors {
-            page.pass_key(cursor, &key).await?;
+        if let Some(edge) = gaps.skip(&key) {
+            for cursor in &mut cursors {
+                cursor.skip_to(SortKey::new(&edge, Time::LATEST), scan.direction).await?;
+            }
+            page.examined_bytes += SKIP_BYTES;
+            shared.counters.borrow_mut().range_skips += 1;
+        } else {
+            for cursor in &mut cursors {
+                page.pass_key(cursor, &key).await?;
+            }
+            gaps.pass(&key, page.end_key());
         }
-        page.end_key();
         pacer.tick(page.examined_bytes - examined_before).await;
     }
-    Ok(page.finish(None))
+    gaps.end_gap();
+    shared.counters.borrow_mut().scanned_entries += page.examined_entries;
+    Ok(page.finish(resume))
 }
 
 /// Returns cursors for everything that may hold keys of `range`, the newest data first.
@@ -176,11 +192,16 @@ struct PageBuilder<'a> {
     scan: &'a Scan,
     /// The time to read at, which hides writes that arrive during the page.
     at: Time,
+    /// The time of the incarnation at the start of the page.
+    now: Time,
     expired_before: Time,
     buffer: Vec<u8>,
     rows: Vec<Copied>,
     /// The best version of the current key so far. It is at the end of the buffer.
     candidate: Option<Copied>,
+    /// Whether the current key may have a version after `at`.
+    has_later_version: bool,
+    examined_entries: u64,
     examined_keys: usize,
     examined_bytes: usize,
 }
@@ -190,10 +211,13 @@ impl<'a> PageBuilder<'a> {
         Self {
             scan,
             at: scan.at.min(now),
+            now,
             expired_before,
             buffer: Vec::new(),
             rows: Vec::new(),
             candidate: None,
+            has_later_version: false,
+            examined_entries: 0,
             examined_keys: 0,
             examined_bytes: 0,
         }
@@ -216,6 +240,8 @@ impl<'a> PageBuilder<'a> {
             self.examine(entry);
             cursor.step(direction).await?;
         }
+        // In reverse, the steps have passed only the oldest versions.
+        self.has_later_version |= direction == Direction::Reverse && self.at < self.now;
         cursor.seek(SortKey::new(key, self.at), Direction::Forward).await?;
         if let Some(entry) = cursor.entry().filter(|entry| entry.key == key) {
             self.examine(entry);
@@ -227,6 +253,8 @@ impl<'a> PageBuilder<'a> {
     /// Makes `entry` the candidate if it is visible and newer. At equal times the first one stays.
     fn examine(&mut self, entry: Entry<'_>) {
         self.examined_bytes += entry.encoded_len();
+        self.examined_entries += 1;
+        self.has_later_version |= entry.time > self.at;
         if entry.time > self.at || self.candidate.as_ref().is_some_and(|c| c.time >= entry.time) {
             return;
         }
@@ -258,11 +286,17 @@ impl<'a> PageBuilder<'a> {
     }
 
     #[inline]
-    fn end_key(&mut self) {
+    fn end_key(&mut self) -> KeyState {
         self.examined_keys += 1;
         let is_row = |found: &mut Copied| !found.is_tombstone && found.time >= self.expired_before;
         self.rows.extend(self.candidate.take_if(is_row));
+        let state = match &self.candidate {
+            Some(dead) if !self.has_later_version => KeyState::Dead { since: dead.time },
+            _ => KeyState::Live,
+        };
+        self.has_later_version = false;
         self.discard_candidate();
+        state
     }
 
     fn finish(self, resume: Option<Bytes>) -> Page {

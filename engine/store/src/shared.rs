@@ -3,6 +3,7 @@
 use crate::{
     config::StoreConfig,
     disk::{BoxFuture, Disk},
+    empty_ranges::EmptyRanges,
     error::{Result, StoreError},
     incarnations::Incarnations,
     levels::Levels,
@@ -30,6 +31,7 @@ pub(crate) struct Shared {
     pub(crate) status: Status,
     pub(crate) incarnations: RefCell<Incarnations>,
     pub(crate) memtables: RefCell<Memtables>,
+    pub(crate) empty_ranges: RefCell<EmptyRanges>,
     pub(crate) reader: TableReader,
     pub(crate) scans: Semaphore,
     /// `None` before the first flush. Tables and flushed progress change only under this lock.
@@ -53,6 +55,7 @@ impl Shared {
             status: Status::default(),
             incarnations: RefCell::new(contents.incarnations),
             memtables: RefCell::new(Memtables::new(config.memtable_bytes)),
+            empty_ranges: RefCell::new(EmptyRanges::new(config.empty_ranges_bytes())),
             reader: TableReader::new(Rc::clone(&disk), Rc::clone(&counters), &config),
             scans: Semaphore::new(config.scans_max),
             manifest: Mutex::new(manifest),

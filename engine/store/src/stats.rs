@@ -19,6 +19,10 @@ pub struct StoreStats {
     pub cache_misses: u64,
     /// Table lookups that a filter made unnecessary.
     pub filter_skips: u64,
+    /// Versions and tombstones that scans have read, whether they returned them or not.
+    pub scanned_entries: u64,
+    /// Times that a scan skipped a range of dead keys.
+    pub range_skips: u64,
     /// Completed flushes.
     pub flushes: u64,
     /// Completed compactions, including those that only move or delete tables.
@@ -31,7 +35,7 @@ pub struct StoreStats {
     pub tables: u64,
     /// Current size of all tables on disk.
     pub disk_bytes: u64,
-    /// Current memory of the memtables, the cache and the list of tables.
+    /// Current memory of the memtables, the cache, the list of tables and the empty ranges.
     pub memory_bytes: u64,
     /// Current number of tables that are open for reading.
     pub open_tables: u64,

@@ -4,6 +4,7 @@ use crate::{
     batch::Batch,
     config::StoreConfig,
     disk::{self, BoxFuture, Disk},
+    entry::Entry,
     error::{Result, StoreError, check_len},
     get::Lookup,
     memtable::Memtable,
@@ -151,7 +152,13 @@ impl Store {
         progress.time = progress.time.max(batch.time_max());
         let progress = shared.incarnations.borrow_mut().advance(batch.incarnation(), progress)?;
         let apply = |memtable: &mut Memtable| {
-            batch.encoded_entries().for_each(|entry| memtable.insert(entry));
+            let mut empty_ranges = shared.empty_ranges.borrow_mut();
+            for encoded in batch.encoded_entries() {
+                memtable.insert(encoded);
+                if let Entry { key, value: Some(_), .. } = Entry::trusted(encoded) {
+                    empty_ranges.note_put(key);
+                }
+            }
             memtable.set_progress(batch.incarnation(), progress);
         };
         if shared.memtables.borrow_mut().write(|| shared.disk.mono(), apply) {
@@ -185,7 +192,8 @@ impl Store {
         Lookup { shared: &self.shared, incarnation, tree, at }.get_many(keys).await
     }
 
-    /// Reads one page of a range, examining at most 4096 keys or about 1 MiB.
+    /// Reads one page of a range, examining at most 4096 keys or about 1 MiB. Deleted keys that an
+    /// earlier scan has read are usually skipped.
     ///
     /// A page ignores writes with a later time than the incarnation had at its start. To read
     /// several pages at one time, take a [`Store::snapshot`]. Fails as [`Store::get`] does.
@@ -245,7 +253,10 @@ impl Store {
         let shared = &*self.shared;
         let (levels, memtables) = (shared.levels(), shared.memtables.borrow());
         let unflushed: usize = memtables.iter().map(|memtable| memtable.borrow().bytes()).sum();
-        let memory_bytes = unflushed + shared.reader.cache().bytes() + levels.memory_bytes();
+        let memory_bytes = unflushed
+            + shared.reader.cache().bytes()
+            + levels.memory_bytes()
+            + shared.empty_ranges.borrow().bytes();
         StoreStats {
             flushes: memtables.flushes(),
             tables: levels.tables().count() as u64,

@@ -6,6 +6,7 @@ mod formats;
 mod inline_or_offset;
 mod model;
 mod picking;
+mod queues;
 mod simulation;
 
 use crate::{Batch, Incarnation, Progress, Result, Row, Scan, Store, StoreConfig, Time, Tree};

@@ -83,6 +83,13 @@ pub enum Direction {
 }
 
 impl Direction {
+    pub(crate) fn reversed(self) -> Self {
+        match self {
+            Self::Forward => Self::Reverse,
+            Self::Reverse => Self::Forward,
+        }
+    }
+
     /// Whether `a` comes strictly before `b`.
     pub(crate) fn precedes<T: Ord>(self, a: T, b: T) -> bool {
         match self {

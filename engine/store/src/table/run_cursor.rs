@@ -35,6 +35,18 @@ impl BlockCursor {
         self.block.entry(self.index)
     }
 
+    /// Selects the first entry at or after `target`, or in reverse the last entry before it.
+    /// Returns false, and stays, if the block has none.
+    pub(crate) fn seek(&mut self, target: SortKey<'_>, direction: Direction) -> bool {
+        let rank = self.block.rank(target);
+        let found = match direction {
+            Direction::Forward => Some(rank).filter(|rank| *rank < self.block.len()),
+            Direction::Reverse => rank.checked_sub(1),
+        };
+        self.index = found.unwrap_or(self.index);
+        found.is_some()
+    }
+
     /// Selects the next entry. Returns false, and stays, at the end of the block.
     pub(crate) fn step(&mut self, direction: Direction) -> bool {
         let next = direction.step(self.index, self.block.len());

@@ -113,6 +113,7 @@ impl Workload {
                 let scan = self.random_scan(incarnation);
                 self.check_scan(scan).await?;
             }
+            35..39 => self.delete_and_scan(incarnation).await?,
             _ => {
                 self.store.ready().await?;
                 self.write(incarnation)?;
@@ -158,16 +159,42 @@ impl Workload {
     }
 
     fn write(&mut self, incarnation: Incarnation) -> Result<()> {
+        let mut changes = Vec::new();
+        for _ in 0..self.rng.below(8) {
+            let (tree, key, len) = (self.random_tree(), self.random_key(), self.rng.below(5) * 20);
+            let value = (!self.rng.one_in(4)).then(|| random_bytes(&mut self.rng, len as usize));
+            changes.push((tree, key, value));
+        }
+        self.apply(incarnation, changes)
+    }
+
+    /// Deletes the first rows of a range, as a queue does, and scans it at several times.
+    async fn delete_and_scan(&mut self, incarnation: Incarnation) -> Result<()> {
+        let scan = Scan { at: Time::LATEST, ..self.random_scan(incarnation) };
+        let rows = self.shard(incarnation, |shard| shard.scan(&scan));
+        let deletes = rows.into_iter().take(self.rng.below(12) as usize);
+        self.store.ready().await?;
+        self.apply(incarnation, deletes.map(|row| (scan.tree, row.key, None)).collect())?;
+        for _ in 0..3 {
+            let Scan { direction, at, .. } = self.random_scan(incarnation);
+            self.check_scan(Scan { direction, at, ..scan.clone() }).await?;
+        }
+        Ok(())
+    }
+
+    fn apply(
+        &mut self,
+        incarnation: Incarnation,
+        changes: Vec<(Tree, Bytes, Option<Vec<u8>>)>,
+    ) -> Result<()> {
         let mut progress = self.shard(incarnation, Shard::progress);
         progress.applied = self.run.model.borrow_mut().next_offset();
         progress.time.0 += 1;
         progress.state = random_bytes(&mut self.rng, 40).into();
         let mut batch = Batch::new(incarnation);
-        for _ in 0..self.rng.below(8) {
+        for (tree, key, value) in changes {
             progress.time.0 += self.rng.below(2);
-            let (tree, key, len) = (self.random_tree(), self.random_key(), self.rng.below(5) * 20);
             let time = if tree == UNVERSIONED { Time::ZERO } else { progress.time };
-            let value = (!self.rng.one_in(4)).then(|| random_bytes(&mut self.rng, len as usize));
             match &value {
                 Some(value) => batch.put(tree, &key, time, value)?,
                 None => batch.delete(tree, &key, time)?,
@@ -222,7 +249,7 @@ impl Workload {
             upper: bound(),
             direction: self.rng.any(&[Direction::Forward, Direction::Reverse]),
             at: self.readable_time(incarnation),
-            rows_max: self.rng.any(&[7, 1000]),
+            rows_max: self.rng.any(&[1, 7, 1000, 1000]),
             bytes_max: self.rng.any(&[1000, 1 << 20]),
             ..Scan::all(incarnation, self.random_tree())
         }
