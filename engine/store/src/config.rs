@@ -43,6 +43,9 @@ pub struct StoreConfig {
     pub open_files_max: usize,
     /// Age of the oldest unflushed write at which the memtable is flushed.
     pub flush_after: Duration,
+    /// How long a replaced version stays readable at least. After that the store raises the horizon
+    /// itself, where that frees much disk space. With `None`, only writes raise it.
+    pub history: Option<Duration>,
     /// Free disk space that compaction leaves to flushes and to the log.
     pub disk_reserve_bytes: u64,
     /// Step by which a deleted table is truncated; rounded up to whole disk blocks.
@@ -68,6 +71,7 @@ impl StoreConfig {
             scans_max: (share >> 20).min(8),
             open_files_max: 128,
             flush_after: Duration::from_secs(60),
+            history: None,
             disk_reserve_bytes: 2 * share as u64,
             trash_step_bytes: 4 << 20,
             expiry: Vec::new(),

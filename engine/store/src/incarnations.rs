@@ -35,6 +35,8 @@ pub(crate) struct Incarnations {
     next: Incarnation,
     /// The number of snapshots at each time.
     snapshots: BTreeMap<(Incarnation, Time), usize>,
+    /// How often the last snapshot of a time before the horizon was dropped.
+    releases: u64,
     /// Dropped, but still in the manifest.
     pending_drops: Vec<Incarnation>,
     /// Flushed, but not yet reported to the owner.
@@ -149,13 +151,28 @@ impl Incarnations {
         Ok(at)
     }
 
-    pub(crate) fn unpin(&mut self, incarnation: Incarnation, at: Time) {
+    /// Removes a snapshot. Returns whether its time is no longer readable.
+    pub(crate) fn unpin(&mut self, incarnation: Incarnation, at: Time) -> bool {
         if let btree_map::Entry::Occupied(mut count) = self.snapshots.entry((incarnation, at)) {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
                 count.remove();
             }
         }
+        let is_released = self.check_readable(incarnation, at).is_err();
+        self.releases += u64::from(is_released);
+        is_released
+    }
+
+    pub(crate) fn releases(&self) -> u64 {
+        self.releases
+    }
+
+    /// Returns the earliest time that can be read now or after a crash.
+    pub(crate) fn oldest_read(&self, incarnation: Incarnation) -> Time {
+        let Ok(state) = self.state(incarnation) else { return Time::LATEST };
+        let horizon = state.flushed.as_ref().map_or(Time::ZERO, |flushed| flushed.horizon);
+        self.snapshots(incarnation).into_iter().fold(horizon, Time::min)
     }
 
     /// Returns the times of the snapshots, ascending.

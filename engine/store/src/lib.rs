@@ -33,7 +33,7 @@
 //! Each layer uses only itself and the layers after it.
 //!
 //! 1. The [`store`] handle.
-//! 2. Operations: [`get`], [`scan`], [`snapshot`], and the background [`tasks`].
+//! 2. Operations: [`write`](mod@write), [`get`], [`scan`], [`snapshot`], and the background [`tasks`].
 //! 3. The [`shared`] state of an open store, its [`status`] and [`recovery`]; the [`cursor`].
 //! 4. Files: [`manifest`], [`table`], the [`disk`] below them. [`inspect`] dumps them offline.
 //! 5. State and decisions, without I/O: [`memtable`], [`memtables`], [`incarnations`], [`levels`],
@@ -75,6 +75,7 @@ mod tasks;
 mod tests;
 mod types;
 mod verify;
+mod write;
 
 pub use batch::Batch;
 pub use config::{Expiry, MEMORY_BYTES_MIN, StoreConfig};

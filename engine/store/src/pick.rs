@@ -5,13 +5,14 @@
 //!
 //! 1. Tables of dropped incarnations are deleted without being read.
 //! 2. The level that is furthest above its limit is merged into the next.
-//! 3. Tables that consist mostly of tombstones, or end in a dropped incarnation, are merged.
+//! 3. Tables that consist mostly of tombstones or of versions that no read can return, or that end
+//!    in a dropped incarnation, are merged.
 
 use crate::{
     config::StoreConfig,
     levels::{LAST_LEVEL, Levels, overlapping},
-    table::Table,
-    types::Incarnation,
+    table::{Table, obsolete::Obsolete},
+    types::{Incarnation, Time},
 };
 use std::{
     cmp::Reverse,
@@ -47,11 +48,27 @@ pub(crate) struct Picker<'a> {
     pub(crate) config: &'a StoreConfig,
     pub(crate) free_bytes: u64,
     pub(crate) is_any_live: &'a dyn Fn(RangeInclusive<Incarnation>) -> bool,
+    /// Returns the earliest time of an incarnation that a merge keeps readable.
+    pub(crate) oldest_read: &'a dyn Fn(Incarnation) -> Time,
 }
 
 /// Returns the uncompressed size below which a table is merged with its neighbours.
 pub(crate) fn small_table_bytes(config: &StoreConfig) -> u64 {
     config.table_bytes as u64 / 4
+}
+
+/// Whether the obsolete entries for which `is_droppable` holds are half of a table, and not few.
+pub(crate) fn is_worth_a_merge(
+    table: &Table,
+    config: &StoreConfig,
+    is_droppable: impl Fn(&Obsolete) -> bool,
+) -> bool {
+    let Some(obsolete) = &table.obsolete else {
+        // The table is from before a restart. A merge drops or counts its obsolete entries.
+        return table.tombstones >= TOMBSTONES_MIN.max(table.entries / 4);
+    };
+    let bytes: u64 = obsolete.iter().filter(|it| is_droppable(it)).map(|it| it.bytes).sum();
+    bytes >= (table.raw_bytes / 2).max(config.table_bytes as u64 / 64)
 }
 
 impl Picker<'_> {
@@ -127,10 +144,13 @@ impl Picker<'_> {
     fn has_garbage(&self, table: &Table, level: u8) -> bool {
         // Only the last incarnation can fill much of a table: merges end a table after such a one.
         let last = *table.incarnations().end();
-        // Tombstones in the last level are still needed, and another merge would keep them too.
+        // Tombstones in the last level were still needed, so only their times justify a merge.
         let has_tombstones =
             level < LAST_LEVEL && table.tombstones >= TOMBSTONES_MIN.max(table.entries / 2);
-        has_tombstones || !(self.is_any_live)(last..=last)
+        let is_droppable = |it: &Obsolete| it.since <= (self.oldest_read)(it.incarnation);
+        has_tombstones
+            || is_worth_a_merge(table, self.config, is_droppable)
+            || !(self.is_any_live)(last..=last)
     }
 
     fn try_move(&self, tables: &[Rc<Table>], level: u8) -> Option<Job> {

@@ -33,8 +33,11 @@ impl Snapshot {
 
 impl Drop for Snapshot {
     fn drop(&mut self) {
-        if let Some(shared) = self.shared.upgrade() {
-            shared.incarnations.borrow_mut().unpin(self.incarnation, self.time);
+        if let Some(shared) = self.shared.upgrade()
+            && shared.incarnations.borrow_mut().unpin(self.incarnation, self.time)
+        {
+            // Compaction may have waited for the snapshot.
+            shared.status.notify();
         }
     }
 }

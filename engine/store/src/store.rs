@@ -4,20 +4,16 @@ use crate::{
     batch::Batch,
     config::StoreConfig,
     disk::{self, BoxFuture, Disk},
-    entry::Entry,
     error::{Result, StoreError, check_len},
     get::Lookup,
-    memtable::Memtable,
     recovery,
     scan::{self, Page, Scan},
     shared::Shared,
     snapshot::Snapshot,
     stats::{Counters, StoreStats},
     tasks,
-    types::{
-        Incarnation, IncarnationInfo, OWNER_BYTES_MAX, Progress, STATE_BYTES_MAX, Time, Tree,
-        Version,
-    },
+    types::{Incarnation, IncarnationInfo, OWNER_BYTES_MAX, Progress, Time, Tree, Version},
+    write,
 };
 use bytes::Bytes;
 use millpond_runtime::{Runtime, budget::Budget};
@@ -145,26 +141,8 @@ impl Store {
     ///
     /// Memory stays bounded only if each write follows [`Store::ready`]; the memtable then exceeds
     /// its size by at most one batch. The call does not yield, so keep batches small.
-    pub fn write(&self, batch: &Batch, mut progress: Progress) -> Result<()> {
-        let shared = &*self.shared;
-        shared.status.check_open()?;
-        check_len("state", &progress.state, STATE_BYTES_MAX)?;
-        progress.time = progress.time.max(batch.time_max());
-        let progress = shared.incarnations.borrow_mut().advance(batch.incarnation(), progress)?;
-        let apply = |memtable: &mut Memtable| {
-            let mut empty_ranges = shared.empty_ranges.borrow_mut();
-            for encoded in batch.encoded_entries() {
-                memtable.insert(encoded);
-                if let Entry { key, value: Some(_), .. } = Entry::trusted(encoded) {
-                    empty_ranges.note_put(key);
-                }
-            }
-            memtable.set_progress(batch.incarnation(), progress);
-        };
-        if shared.memtables.borrow_mut().write(|| shared.disk.mono(), apply) {
-            shared.status.notify();
-        }
-        Ok(())
+    pub fn write(&self, batch: &Batch, progress: Progress) -> Result<()> {
+        write::apply(&self.shared, batch, progress)
     }
 
     /// Returns the newest version of a key at or before `at`, unless it is deleted or has expired.

@@ -10,6 +10,7 @@
 //! before all later ones. The last entry of the root has the table's last key and time.
 
 pub(crate) mod builder;
+pub(crate) mod obsolete;
 pub(crate) mod reader;
 pub(crate) mod run_cursor;
 
@@ -21,6 +22,7 @@ use crate::{
 };
 use bytes::BufMut;
 use millpond_runtime::codec::Reader;
+use obsolete::Obsolete;
 use std::ops::RangeInclusive;
 
 pub(crate) const MAGIC: [u8; 4] = *b"MPT1";
@@ -89,6 +91,8 @@ pub(crate) struct Table {
     pub(crate) raw_bytes: u64,
     pub(crate) entries: u64,
     pub(crate) tombstones: u64,
+    /// `None` if the table was written before the store was opened.
+    pub(crate) obsolete: Option<Vec<Obsolete>>,
     /// The [`bound`] of the first key.
     pub(crate) first: Box<[u8]>,
     /// The [`bound`] of the last key.
@@ -102,7 +106,12 @@ impl Table {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         const ALLOCATION_OVERHEAD_BYTES: usize = 64;
-        size_of::<Self>() + self.first.len() + self.last.len() + ALLOCATION_OVERHEAD_BYTES
+        let obsolete = self.obsolete.as_ref().map_or(0, Vec::capacity) * size_of::<Obsolete>();
+        size_of::<Self>()
+            + self.first.len()
+            + self.last.len()
+            + obsolete
+            + ALLOCATION_OVERHEAD_BYTES
     }
 
     pub(crate) fn incarnations(&self) -> RangeInclusive<Incarnation> {

@@ -1,4 +1,5 @@
-//! Background work: one task each to [`flush`], to [`compact`] and to empty the [`trash`].
+//! Background work: one task each to [`flush`], to [`compact`] and to empty the [`trash`], and
+//! one to end the [`history`] if the settings limit it.
 //!
 //! Flushes and compactions both [`merge`] entries into an [`output`] of new tables, and [`commit`]
 //! those to the manifest. An idle task holds no timer.
@@ -6,6 +7,7 @@
 mod commit;
 mod compact;
 mod flush;
+mod history;
 mod merge;
 mod output;
 mod trash;
@@ -23,6 +25,11 @@ pub(crate) fn start(shared: &Rc<Shared>) {
         spawn(shared, "store flush", flush::flush_next);
         spawn(shared, "store compaction", compact::compact_next);
         spawn(shared, "store trash", trash::delete_next);
+        if let Some(history) = shared.config.history {
+            spawn(shared, "store history", async move |shared| {
+                history::end_next(shared, history).await
+            });
+        }
     }
 }
 

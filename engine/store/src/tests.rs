@@ -5,6 +5,7 @@ mod faults;
 mod formats;
 mod inline_or_offset;
 mod model;
+mod obsolete;
 mod picking;
 mod queues;
 mod simulation;

@@ -128,6 +128,7 @@ fn decode_table(reader: &mut Reader<'_>) -> Result<Table, FormatError> {
         raw_bytes: reader.u64()?,
         entries: reader.u64()?,
         tombstones: reader.u64()?,
+        obsolete: None,
         first: decode_bytes(reader, BOUND_BYTES_MAX)?,
         last: decode_bytes(reader, BOUND_BYTES_MAX)?,
     };

@@ -1,6 +1,6 @@
 //! Encodes sorted entries as a table, without I/O.
 
-use super::{Handle, MAGIC, Table, bound};
+use super::{Handle, MAGIC, Table, bound, obsolete};
 use crate::{
     block::Block,
     entry::Entry,
@@ -68,6 +68,8 @@ impl<'a> TableBuilder<'a> {
 
     /// Adds an entry that sorts after all others.
     pub(crate) fn add(&mut self, entry: Entry<'_>) {
+        let previous = (self.table.entries > 0).then(|| self.data.last());
+        obsolete::count(self.table.obsolete.get_or_insert_default(), entry, previous);
         if self.table.entries == 0 {
             self.table.first = bound(entry.key).into();
         } else if self.data.bytes().len() >= self.block_bytes {

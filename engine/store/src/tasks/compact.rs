@@ -32,8 +32,10 @@ pub(super) async fn compact_next(shared: &Shared) -> Result<()> {
             return pause_before_retry(shared, "store compaction", &"the disk is full").await;
         }
         None => {
-            let seen = shared.levels();
-            let has_changed = || has_drops() || !Rc::ptr_eq(&seen, &shared.levels());
+            let releases = || shared.incarnations.borrow().releases();
+            let (seen, released) = (shared.levels(), releases());
+            let has_changed =
+                || has_drops() || releases() != released || !Rc::ptr_eq(&seen, &shared.levels());
             return shared.status.wait_until(has_changed).await;
         }
     };
@@ -45,7 +47,9 @@ pub(super) async fn compact_next(shared: &Shared) -> Result<()> {
 fn pick(shared: &Shared, free_bytes: u64) -> Option<Job> {
     let incarnations = shared.incarnations.borrow();
     let is_any_live = &|range| incarnations.is_any_live(range);
-    Picker { levels: &shared.levels(), config: &shared.config, free_bytes, is_any_live }.pick()
+    let oldest_read = &|incarnation| incarnations.oldest_read(incarnation);
+    let (levels, config) = (&shared.levels(), &shared.config);
+    Picker { levels, config, free_bytes, is_any_live, oldest_read }.pick()
 }
 
 fn replace(old: &[Rc<Table>], new: &[Rc<Table>], level: u8) -> TableEdit {

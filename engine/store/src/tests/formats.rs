@@ -21,7 +21,8 @@ fn build_table() -> (Table, Vec<u8>) {
         builder.add(Entry { key: &[0, 0, 0, 1, 0, 2, n], time: Time(9), value });
     }
     let (table, chunk) = builder.finish();
-    (table, chunk.bytes)
+    // The manifest does not store the obsolete entries.
+    (Table { obsolete: None, ..table }, chunk.bytes)
 }
 
 #[test]

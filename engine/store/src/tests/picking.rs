@@ -1,7 +1,7 @@
 //! The choice of compactions.
 
 use crate::{
-    StoreConfig,
+    StoreConfig, Time,
     levels::{Levels, RunId, TableEdit},
     pick::{Job, Picker},
     table::{Handle, Table},
@@ -20,7 +20,8 @@ fn pick(tables: &[(u8, &str, u64)], free_kib: u64) -> String {
     let edit = TableEdit { added: added.collect(), ..TableEdit::default() };
     let (levels, config) = (&Levels::default().with(&edit), &StoreConfig::tiny());
     let numbers = |tables: &[Rc<Table>]| tables.iter().map(|t| t.number).collect::<Vec<_>>();
-    match (Picker { levels, config, free_bytes: free_kib << 10, is_any_live: &|_| true }).pick() {
+    let (free_bytes, oldest_read) = (free_kib << 10, &|_| Time::ZERO);
+    match (Picker { levels, config, free_bytes, is_any_live: &|_| true, oldest_read }).pick() {
         Some(Job::Move { tables, level }) => format!("move {:?} to {level}", numbers(&tables)),
         Some(Job::Merge { runs, level }) => {
             format!("merge {:?} to {level}", numbers(&runs.concat()))
