@@ -233,6 +233,7 @@ impl NodeConfig {
     pub fn store_config(&self, cores: usize, log_dirs: usize) -> StoreConfig {
         self.documents.store.clone().unwrap_or_else(|| StoreConfig {
             open_files_max: STORE_FILES,
+            history: Some(self.documents.snapshot_window),
             ..StoreConfig::with_memory(self.memory_plan(cores, log_dirs).store)
         })
     }
