@@ -78,6 +78,92 @@ pub fn type_range(kind: Type) -> std::ops::Range<[u8; 1]> {
     [kind.rank()]..[last + 1]
 }
 
+/// Returns the length of the key with which `bytes` begin; `None` if they begin with no whole key.
+pub fn length(bytes: &[u8], direction: Direction) -> Option<usize> {
+    let mask = if direction == Direction::Descending { 0xFF } else { 0 };
+    let mut reader = Reader { bytes, mask, at: 0 };
+    // For each document or array that has begun: whether its values have names.
+    let mut open = Vec::new();
+    loop {
+        let mut rank = reader.byte()?;
+        if rank == END {
+            open.pop()?;
+        } else {
+            if open.last() == Some(&true) {
+                rank = reader.text().and_then(|()| reader.byte())?;
+            }
+            reader.shallow(rank)?;
+            let has_names = [Type::Document, Type::CodeWithScope].map(Type::rank).contains(&rank);
+            open.extend((has_names || rank == Type::Array.rank()).then_some(has_names));
+        }
+        if open.is_empty() {
+            return Some(reader.at);
+        }
+    }
+}
+
+/// A position in a key whose bytes are inverted by `mask`.
+struct Reader<'a> {
+    bytes: &'a [u8],
+    mask: u8,
+    at: usize,
+}
+
+impl Reader<'_> {
+    fn byte(&mut self) -> Option<u8> {
+        self.skip(1)
+    }
+
+    /// Passes at least one byte, and returns the last.
+    fn skip(&mut self, count: usize) -> Option<u8> {
+        self.at = self.at.checked_add(count)?;
+        Some(self.bytes.get(self.at - 1)? ^ self.mask)
+    }
+
+    fn text(&mut self) -> Option<()> {
+        while self.byte()? != END {}
+        Some(())
+    }
+
+    /// Passes a length, that many bytes, and `more`.
+    fn counted(&mut self, more: usize) -> Option<()> {
+        let mut count = usize::from(self.byte()?);
+        if count == 0xFF {
+            count = (0..4).try_fold(0, |count, _| Some(count << 8 | usize::from(self.byte()?)))?;
+        }
+        self.skip(count + more).map(drop)
+    }
+
+    /// Passes what follows the rank of a value, without the values nested in it.
+    fn shallow(&mut self, rank: u8) -> Option<()> {
+        let is = |kinds: &[Type]| kinds.iter().any(|kind| kind.rank() == rank);
+        match rank {
+            _ if (CLASS_NAN + 1..=CLASS_ZERO + SIZE_LARGE).contains(&rank) => self.magnitude(rank),
+            _ if is(&[Type::String, Type::Code, Type::CodeWithScope]) => self.text(),
+            _ if is(&[Type::ObjectId]) => self.skip(12).map(drop),
+            _ if is(&[Type::DateTime, Type::Timestamp]) => self.skip(8).map(drop),
+            _ if is(&[Type::Bool]) => self.skip(1).map(drop),
+            _ if is(&[Type::Binary]) => self.counted(1),
+            _ if is(&[Type::DbPointer]) => self.counted(12),
+            _ if is(&[Type::Regex]) => self.text().and_then(|()| self.text()),
+            _ => Some(()),
+        }
+    }
+
+    fn magnitude(&mut self, class: u8) -> Option<()> {
+        let is_set = |last: u8| (last & 1 == 1) != (class < CLASS_ZERO);
+        let has_real = match class.abs_diff(CLASS_ZERO) {
+            0 => false,
+            SIZE_BELOW_ONE | SIZE_LARGE => true,
+            size => is_set(self.skip(usize::from(size - SIZE_BELOW_ONE))?),
+        };
+        if has_real && is_set(self.skip(8)?) {
+            self.skip(16)?;
+        }
+        Some(())
+    }
+}
+
 fn put_value(out: &mut Vec<u8>, value: ValueRef<'_>, collator: Option<&dyn Collator>) {
     if value.nested().is_none() {
         return put_shallow(out, value, collator);

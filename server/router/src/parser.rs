@@ -7,7 +7,7 @@ use crate::{
     target::Target,
 };
 use millpond_bson::{Document, Timestamp};
-use millpond_query::{Code, Collator, Context, bind_variables, pipeline::Rules, plan::Hints};
+use millpond_query::{Code, Collator, Context, Path, bind_variables, pipeline::Rules, plan::Hints};
 use millpond_runtime::Rt;
 use millpond_shard::ReadConcern;
 
@@ -24,6 +24,8 @@ pub struct ReadOptions {
     pub hints: Hints,
     /// The top-level fields that the caller of a find without a projection reads; `None` for all.
     pub outputs: Option<Vec<String>>,
+    /// The path whose different values are all that such a caller reads.
+    pub distinct: Option<Path>,
     /// Whether the query is for [`crate::Queries::explain`].
     pub explains: bool,
     /// The rules that may rewrite the query.

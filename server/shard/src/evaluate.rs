@@ -62,7 +62,7 @@ impl Matcher {
 
     /// Returns what the plan of a statement with this filter depends on.
     pub(crate) fn query<'a>(&'a self, sort: Option<&'a Sort>, hints: &'a Hints) -> Query<'a> {
-        Query { filter: &self.filter, sort, hints, outputs: None, context: &self.context }
+        Query::new(&self.filter, sort, hints, &self.context)
     }
 
     /// Whether the filter accepts a document.

@@ -6,7 +6,9 @@ use crate::{
     time::CommitTime,
 };
 use millpond_bson::Document;
-use millpond_query::{Collator, Context, Effort, Result, Sort, plan::Query, vector::VectorSearch};
+use millpond_query::{
+    Collator, Context, Effort, Path, Result, Sort, plan::Query, vector::VectorSearch,
+};
 
 /// A parsed statement that selects documents.
 pub trait Selection {
@@ -19,6 +21,7 @@ pub trait Selection {
 pub struct Read {
     matcher: Matcher,
     sort: Option<Sort>,
+    distinct: Option<Path>,
     request: PlanRequest,
 }
 
@@ -37,7 +40,13 @@ impl Read {
         // in branches that no document takes.
         let context = context.with_search_indexes(Some(search_indexes)).with_nesting(1);
         let matcher = Matcher::parse(filter, collation.as_ref(), context)?;
-        Ok(Self { matcher, sort: Sort::parse_find(&request.sort)?, request: request.clone() })
+        let distinct = request.distinct.as_deref().map(Path::parse).transpose()?;
+        Ok(Self {
+            matcher,
+            sort: Sort::parse_find(&request.sort)?,
+            distinct,
+            request: request.clone(),
+        })
     }
 }
 
@@ -58,7 +67,12 @@ pub fn parse_vector_search(
 impl Selection for Read {
     fn query(&self) -> Query<'_> {
         let outputs = self.request.outputs.as_deref();
-        Query { outputs, ..self.matcher.query(self.sort.as_ref(), &self.request.hints) }
+        Query {
+            outputs,
+            distinct: self.distinct.as_ref(),
+            can_merge: self.request.can_merge,
+            ..self.matcher.query(self.sort.as_ref(), &self.request.hints)
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use millpond_query::{
     filter::has_text,
     index::IndexId,
     pipeline::ShardStages,
-    plan::{Hint, Hints},
+    plan::{Access, Hint, Hints, Seeks},
 };
 use millpond_runtime::Offset;
 use std::ops::Range;
@@ -276,6 +276,12 @@ pub struct Scan {
     pub concern: ReadConcern,
     /// What `direction` refers to.
     pub order: Order,
+    /// What the scan may skip in an index.
+    pub seeks: Seeks,
+    /// The legs to merge, which take the place of the index, the ranges and the seeks.
+    pub merge: Option<Box<Access>>,
+    /// The first documents of the page, which the query drops. Copies may stand for them.
+    pub dropped: u32,
 }
 
 /// The order of a scan.
@@ -311,6 +317,12 @@ pub struct PlanRequest {
     pub outputs: Option<Vec<String>>,
     /// The number of matches after which the query ends.
     pub limit: Option<u64>,
+    /// A path such that, of the matches with one value at it, only the first matters.
+    pub distinct: Option<String>,
+    /// The number of random documents that the query takes, in place of all.
+    pub sample: Option<u64>,
+    /// Whether all nodes can serve a [merge](Scan::merge).
+    pub can_merge: bool,
     /// The state that the query reads.
     pub concern: ReadConcern,
     /// Whether to describe the plans. The choice is then neither cached nor counted.

@@ -32,7 +32,7 @@ use millpond_query::{
     Code, Error as QueryError, KeyRange,
     index::IndexId,
     pipeline::ShardStages,
-    plan::{Access, Hint, Hints, IndexFilter, Leg},
+    plan::{Access, FieldKeys, Hint, Hints, IndexFilter, Leg, Seeks},
 };
 
 // Requests.
@@ -71,7 +71,7 @@ proto_structs! {
     Ballot { 1: time, 2: random }
     Scan {
         1: index, 2: is_covered, 3: ranges, 4: direction, 5: resume_after, 6: stages,
-        7: documents_max, 8: bytes_max, 9: concern, 10: order,
+        7: documents_max, 8: bytes_max, 9: concern, 10: order, 11: seeks, 12: merge, 13: dropped,
     }
     ShardStages { 1: stages, 2: collation, 3: now_ms }
     KeyRange { 1: start, 2: end }
@@ -111,12 +111,15 @@ proto_enums! {
 proto_structs! {
     PlanRequest {
         1: vector_search, 2: filter, 3: sort, 4: hints, 5: outputs, 6: limit, 7: concern,
-        8: explains, 9: collation, 10: variables, 11: now_ms,
+        8: explains, 9: collation, 10: variables, 11: now_ms, 12: distinct, 13: sample,
+        14: can_merge,
     }
     Planned { 1: time, 2: access, 3: plans }
     Hints { 1: hint, 2: min, 3: max }
-    Access { 1: legs, 2: direction, 3: is_sorted, 4: is_covered, 5: repeats }
-    Leg { 1: index, 2: ranges }
+    Access { 1: legs, 2: direction, 3: is_sorted, 4: is_covered, 5: repeats, 6: merge, 7: covers_filter }
+    Leg { 1: index, 2: ranges, 3: seeks, 4: prefix_bytes }
+    Seeks { 1: fields, 2: distinct_fields }
+    FieldKeys { 1: direction, 2: ranges }
     IndexList { 1: time, 2: indexes, 3: filters }
     IndexFilter { 1: shape, 2: indexes, 3: description }
     IndexStatus { 1: spec, 2: is_ready, 3: bytes, 4: accesses, 5: since_ms }

@@ -88,6 +88,12 @@ fn pipelines_compute_windows_buckets_and_facets() {
 }
 
 #[test]
+fn usual_queries_examine_little_and_equal_a_scan() {
+    let node = Node::start();
+    run("plans.py", &[&node.core_address(0)]);
+}
+
+#[test]
 fn searches_find_text_and_vectors() {
     let node = Node::start();
     run("search.py", &[&node.core_address(0)]);

@@ -83,6 +83,17 @@ fn check_keys(values: &[Value]) {
     let forms = values.iter().map(|value| {
         let mut descending = Vec::new();
         key::append_with(&mut descending, value, Direction::Descending, None);
+        for (key, direction) in [
+            (key::encode(value), Direction::Ascending),
+            (descending.clone(), Direction::Descending),
+        ] {
+            assert_eq!(
+                key::length(&[&key[..], &key].concat(), direction),
+                Some(key.len()),
+                "{value}"
+            );
+            assert_eq!(key::length(&key[..key.len() - 1], direction), None, "{value}");
+        }
         (value, key::encode(value), descending, json::to_string(value, Mode::Normalized))
     });
     let forms: Vec<_> = forms.collect();

@@ -21,8 +21,9 @@ mod tests;
 mod tree;
 pub(crate) mod writer;
 
-use millpond_bson::{Document, Str, Value, ValueRef};
+use millpond_bson::{Document, Value, ValueRef};
 
+pub(crate) use self::analysis::Implied;
 pub(crate) use self::operators::DIVISION_BY_ZERO;
 use self::{
     parser::Parser,
@@ -84,11 +85,9 @@ impl Expression {
         analysis::may_fail(&self.root)
     }
 
-    /// Returns paths with the constants that they equal wherever the expression is true.
-    pub(crate) fn equalities(&self) -> Vec<(&[Str], &Value)> {
-        let mut found = Vec::new();
-        analysis::add_equalities(&self.root, &mut found);
-        found
+    /// Returns what holds wherever the expression is true.
+    pub(crate) fn implied(&self) -> Implied<'_> {
+        analysis::implied(&self.root)
     }
 
     /// Returns the result if it is the same for all documents and not missing.

@@ -43,6 +43,24 @@ impl<'a> Matcher<'a> {
         Ok(if self.node(node, subject)? { self.position } else { None })
     }
 
+    /// Takes each condition on a field for true that is not [known](super::Filter::may_match).
+    pub(crate) fn may_match(
+        self,
+        node: &Node,
+        part: ValueRef<'_>,
+        is_known: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<bool> {
+        let is_decided = |node: &Node| matches!(node, Node::Field(path, _) if is_known(path.top()));
+        self.context.charge(1)?;
+        match node {
+            Node::And(nodes) => all(nodes, |node| self.may_match(node, part, is_known)),
+            Node::Or(nodes) => any(nodes, |node| self.may_match(node, part, is_known)),
+            Node::Not(inner) if is_decided(inner) => self.matches(node, part),
+            _ if is_decided(node) => self.matches(node, part),
+            _ => Ok(true),
+        }
+    }
+
     fn node(&mut self, node: &Node, subject: ValueRef<'_>) -> Result<bool> {
         self.context.charge(1)?;
         match node {
@@ -61,7 +79,8 @@ impl<'a> Matcher<'a> {
                 self.follow(subject, &path.parts()[self.bound_names..], predicate)
             }
             Node::Item(predicate) => self.test(predicate, subject),
-            Node::Expr(expression) => {
+            Node::Bound(..) => Ok(true),
+            Node::Expr(expression, _) => {
                 let root = subject.as_document().unwrap_or_default().to_document();
                 expression.is_true(&root, self.context)
             }

@@ -98,6 +98,18 @@ impl Filter {
         })
     }
 
+    /// Returns false only if no document matches that has the top-level fields of `part` for which
+    /// `is_known` holds, and lacks the other such fields.
+    pub(crate) fn may_match(
+        &self,
+        part: &Document,
+        is_known: &dyn Fn(&[u8]) -> bool,
+        context: &Context,
+    ) -> Result<bool> {
+        let _evaluation = context.begin();
+        Matcher::new(context).may_match(&self.root, part.into(), is_known)
+    }
+
     /// Returns whether the filter has no condition.
     pub fn is_empty(&self) -> bool {
         matches!(&self.root, Node::And(nodes) if nodes.is_empty())
@@ -123,7 +135,7 @@ impl Filter {
         for leaf in self.root.leaves() {
             match leaf {
                 Node::Field(path, _) => fields.insert_path(path),
-                Node::Expr(expression) => expression.add_reads(fields),
+                Node::Expr(expression, _) => expression.add_reads(fields),
                 Node::Sample(_) => {}
                 _ => *fields = Fields::ALL,
             }
@@ -132,7 +144,7 @@ impl Filter {
 
     /// Returns whether an `$expr` can refuse a document. Any filter can exceed a budget.
     pub(crate) fn may_fail(&self) -> bool {
-        self.root.leaves().iter().any(|leaf| matches!(leaf, Node::Expr(it) if it.may_fail()))
+        self.root.leaves().iter().any(|leaf| matches!(leaf, Node::Expr(it, _) if it.may_fail()))
     }
 
     /// Returns sorted, disjoint ranges that hold the `_id` key of every matching document.

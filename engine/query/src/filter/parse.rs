@@ -5,7 +5,7 @@ use millpond_bson::{DocumentRef, Number, StrRef, ValueRef};
 use super::{BitTest, Comparison, Node, Predicate, RegexTest, Schema, TypeSet, ValueSet};
 use crate::{
     Code, Context, Error, Expression, Path, Pattern, Result, dependencies::Uses, error::fail,
-    path::is_operator, text::TextSearch,
+    expression::Implied, path::is_operator, text::TextSearch,
 };
 
 /// Up to this length, `$all` searches for each of its values in turn.
@@ -50,6 +50,30 @@ impl Clause {
 /// Returns whether `spec` has operators on a value, like `{$gt: 1}`, and not on fields.
 pub(crate) fn is_value_condition(spec: DocumentRef<'_>) -> bool {
     spec.first().is_some_and(|(name, _)| is_operator(&name) && Clause::from_name(&name).is_none())
+}
+
+/// Returns what an `$expr` implies, in the form of a filter.
+fn bounds_of(implied: Implied<'_>, context: &Context) -> Result<Node> {
+    let convert = |all: Vec<Implied<'_>>| {
+        all.into_iter().map(|it| bounds_of(it, context)).collect::<Result<_>>()
+    };
+    let (path, value, orders) = match implied {
+        Implied::All(all) => return Ok(Node::all(convert(all)?)),
+        Implied::Any(all) => return Ok(Node::any(convert(all)?)),
+        Implied::Compare(path, value, orders) => (path.join(&b'.'), value, orders),
+    };
+    let comparison = match orders {
+        [true, false, _] => Comparison::Lt,
+        [true, true, _] => Comparison::Lte,
+        [_, false, true] => Comparison::Gt,
+        [_, true, true] => Comparison::Gte,
+        _ => Comparison::Eq,
+    };
+    context.charge(10)?;
+    context.reserve(2 * size_of::<Node>() + path.len() + value.byte_len())?;
+    // A missing field equals undefined, but its key does not.
+    let path = Path::parse(&path[..]).ok().filter(|_| !matches!(value, ValueRef::Undefined));
+    Ok(path.map_or(Node::TRUE, |path| Node::Bound(path, comparison, value.to_value())))
 }
 
 fn as_operators(value: ValueRef<'_>) -> Option<DocumentRef<'_>> {
@@ -107,7 +131,11 @@ impl<'a> Parser<'a> {
             }
             Clause::Constant(true) | Clause::Comment => Node::TRUE,
             Clause::Constant(false) => Node::FALSE,
-            Clause::Expr => Node::Expr(Box::new(Expression::compile(argument, self.context)?)),
+            Clause::Expr => {
+                let expression = Box::new(Expression::compile(argument, self.context)?);
+                let implied = Box::new(bounds_of(expression.implied(), self.context)?);
+                Node::Expr(expression, implied)
+            }
             Clause::Schema => Node::Schema(Schema::parse(argument, self.context)?),
             Clause::SampleRate => match argument.as_f64() {
                 Some(rate @ 0.0..=1.0) => {

@@ -63,7 +63,8 @@ pub(crate) fn steps(node: &Node) -> usize {
         Node::Field(path, Predicate::In(set, regexes)) if path.is_id() => {
             RANGE_STEPS * (set.values().len() + regexes.len())
         }
-        Node::Field(path, _) if path.is_id() => RANGE_STEPS,
+        Node::Field(path, _) | Node::Bound(path, ..) if path.is_id() => RANGE_STEPS,
+        Node::Expr(_, implied) => steps(implied),
         _ => 1,
     }
 }
@@ -77,6 +78,12 @@ fn of_node(node: &Node, is_collated: bool) -> Option<Vec<KeyRange>> {
             union(branches.collect::<Option<Vec<_>>>()?.into_iter().flatten().collect())
         }
         Node::Field(path, predicate) if path.is_id() => of_predicate(predicate, is_collated)?,
+        Node::Expr(_, implied) => of_node(implied, is_collated)?,
+        Node::Bound(path, comparison, value) if path.is_id() => {
+            let has_text = may_hold_text(value.view()) || value.view().kind() == Type::Array;
+            let point = (!is_collated || !has_text).then(|| KeyRange::point(key::encode(value)))?;
+            union(vec![compared(*comparison, point, KeyRange::all())])
+        }
         _ => return None,
     };
     Some(ranges).filter(|ranges| !ranges.first().is_some_and(KeyRange::is_all))
@@ -118,6 +125,9 @@ fn of_predicate(predicate: &Predicate, is_collated: bool) -> Option<Vec<KeyRange
 }
 
 fn of_comparison(comparison: Comparison, value: ValueRef<'_>, is_collated: bool) -> KeyRange {
+    if comparison == Comparison::Eq && !(is_collated && may_hold_text(value)) {
+        return KeyRange::point(key::encode(value));
+    }
     let comparable = || match value.kind() {
         Type::MinKey | Type::MaxKey => KeyRange::all(),
         kind => KeyRange::of_type(kind),
@@ -125,13 +135,17 @@ fn of_comparison(comparison: Comparison, value: ValueRef<'_>, is_collated: bool)
     if is_collated && may_hold_text(value) {
         return comparable();
     }
-    let point = KeyRange::point(key::encode(value));
+    compared(comparison, KeyRange::point(key::encode(value)), comparable())
+}
+
+/// Returns the keys of `all` that compare so with those of `equal`.
+pub(crate) fn compared(comparison: Comparison, equal: KeyRange, all: KeyRange) -> KeyRange {
     match comparison {
-        Comparison::Eq => point,
-        Comparison::Lt => KeyRange { end: point.start, ..comparable() },
-        Comparison::Lte => KeyRange { end: point.end, ..comparable() },
-        Comparison::Gt => KeyRange { start: point.end, ..comparable() },
-        Comparison::Gte => KeyRange { start: point.start, ..comparable() },
+        Comparison::Eq => equal,
+        Comparison::Lt => KeyRange { end: equal.start, ..all },
+        Comparison::Lte => KeyRange { end: equal.end, ..all },
+        Comparison::Gt => KeyRange { start: equal.end, ..all },
+        Comparison::Gte => KeyRange { start: equal.start, ..all },
     }
 }
 

@@ -27,8 +27,11 @@ pub enum Node {
     Field(Path, Predicate),
     /// The array item itself satisfies the predicate. Occurs only in [`Predicate::AnyItem`].
     Item(Predicate),
-    /// `$expr`.
-    Expr(Box<Expression>),
+    /// `$expr`, and a condition of [`Node::Bound`]s that it implies.
+    Expr(Box<Expression>, Box<Node>),
+    /// The value at the path compares so in an expression: whatever its type, and an array as a
+    /// whole. It is only for the planner, and is never evaluated.
+    Bound(Path, Comparison, Value),
     /// `$jsonSchema`.
     Schema(Schema),
     /// `$sampleRate`: holds with this probability.
@@ -126,6 +129,18 @@ impl Node {
         if let Self::And(nodes) = self { nodes } else { std::slice::from_ref(self) }
     }
 
+    /// Returns the conditions that must all hold, with what each `$expr` implies in its place.
+    pub(crate) fn conditions(&self) -> Vec<&Self> {
+        let mut all = Vec::new();
+        for node in self.conjuncts() {
+            match node {
+                Self::Expr(_, implied) => all.extend(implied.conjuncts()),
+                _ => all.push(node),
+            }
+        }
+        all
+    }
+
     /// Returns the path and value of a test for equality.
     pub fn as_equality(&self) -> Option<(&Path, &Value)> {
         match self {
@@ -156,7 +171,11 @@ impl Node {
                 // A sum does not depend on the order.
                 nodes.iter().map(Self::shape).fold(0, u64::wrapping_add).hash(hasher);
             }
-            Self::Not(node) => node.shape().hash(hasher),
+            Self::Not(node) | Self::Expr(_, node) => node.shape().hash(hasher),
+            Self::Bound(path, comparison, _) => {
+                path.parts().iter().for_each(|name| name.as_bytes().hash(hasher));
+                discriminant(comparison).hash(hasher);
+            }
             Self::Field(path, predicate) => {
                 path.parts().iter().for_each(|name| name.as_bytes().hash(hasher));
                 discriminant(predicate).hash(hasher);
@@ -208,7 +227,7 @@ impl Node {
             Self::Field(_, Predicate::Compare(comparison, _)) => 1 + *comparison as u8,
             Self::Field(..) => u8::MAX - 2,
             // The other conditions spare it the documents on which it would fail.
-            Self::Expr(_) => u8::MAX,
+            Self::Expr(..) => u8::MAX,
             _ => u8::MAX - 1,
         }
     }

@@ -14,6 +14,11 @@ impl TypeSet {
         self.0 & Self::of(kind).0 != 0
     }
 
+    /// Returns the types in the set.
+    pub(crate) fn iter(self) -> impl Iterator<Item = Type> {
+        (-1..=127).filter_map(Type::from_code).filter(move |kind| self.contains(*kind))
+    }
+
     /// Parses the argument of `$type`: an alias, a number, or an array of these.
     pub(super) fn parse(spec: ValueRef<'_>) -> Result<Self> {
         let ValueRef::Array(items) = spec else { return Self::parse_one(spec) };

@@ -51,12 +51,27 @@ impl Field {
 }
 
 /// The fields of an index whose paths have led through an array, as bits by their position.
+///
+/// In a wildcard index of few fields, the other bits are a Bloom filter of the paths with arrays.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ArrayFields(pub u32);
 
 impl ArrayFields {
     pub(crate) fn contains(self, position: usize) -> bool {
         self.0 >> position & 1 == 1
+    }
+
+    /// Returns the bit of a path in a wildcard index with so many fields; none if it has no room.
+    fn of_path(path: &[u8], fields: usize) -> Self {
+        const POSITIONS: u32 = 8;
+        let bit = POSITIONS + xxhash_rust::xxh3::xxh3_64(path) as u32 % (u32::BITS - POSITIONS);
+        Self(u32::from(fields <= POSITIONS as usize) << bit)
+    }
+
+    /// Returns whether a path of a wildcard index with so many fields may lead through an array.
+    pub(crate) fn may_contain_path(self, path: &[Str], fields: usize) -> bool {
+        let bit = |length| Self::of_path(&path[..length].join(&b'.'), fields).0;
+        (1..=path.len()).any(|length| bit(length) & !self.0 == 0)
     }
 }
 
@@ -198,11 +213,16 @@ impl super::Index {
             // Queries on the leading fields alone must find a document without wildcard values.
             visit(walk.encode(cursors, b"")?, cursors)?;
         }
+        let mut arrays = 1 << position;
         wildcard.visit(document.view(), &mut Vec::new(), walk.context, &mut |path, value| {
+            let Some(value) = value else {
+                arrays |= ArrayFields::of_path(path, self.fields.len()).0;
+                return Ok(());
+            };
             cursors[position] = Cursor::Value(Some(value));
             visit(walk.encode(cursors, path)?, cursors)
         })?;
-        Ok(ArrayFields(1 << position))
+        Ok(ArrayFields(arrays))
     }
 }
 

@@ -154,7 +154,9 @@ impl Index {
         const PROBE: &str = "aZ9 _-é ß ω я א ع あ 中 한 😀";
         let mut probe = Vec::new();
         key::append_with(&mut probe, PROBE, Direction::Ascending, self.context().collator());
-        xxhash_rust::xxh3::xxh3_64_with_seed(&probe, KEYS_VERSION)
+        // Wildcard indexes have begun to note the paths of their arrays.
+        let version = KEYS_VERSION + (u64::from(self.wildcard.is_some()) << 32);
+        xxhash_rust::xxh3::xxh3_64_with_seed(&probe, version)
     }
 
     /// Returns a context with the collation of the index.

@@ -69,18 +69,27 @@ impl Wildcard {
         self.paths.iter().any(is_above) != self.excludes
     }
 
+    /// Returns whether it holds the values at `path` and at all paths below it.
+    pub(crate) fn holds_all_below(&self, path: &[Str]) -> bool {
+        self.holds(path) && !(self.excludes && self.paths.iter().any(|it| it.starts_with(path)))
+    }
+
     /// Passes each value that is not a document with fields to `visit`, with its dotted path.
-    /// Array items have the path of their array, and an empty array counts as undefined.
+    /// Array items have the path of their array, and an empty array counts as undefined. The path
+    /// of each array is also passed without a value.
     pub(super) fn visit<'a>(
         &self,
         document: DocumentRef<'a>,
         path: &mut Vec<&'a [u8]>,
         context: &Context,
-        visit: &mut dyn FnMut(&[u8], ValueRef<'a>) -> Result<()>,
+        visit: &mut dyn FnMut(&[u8], Option<ValueRef<'a>>) -> Result<()>,
     ) -> Result<()> {
         for (name, value) in document {
             path.push(name.as_bytes());
             let items = value.as_array().unwrap_or_default();
+            if value.as_array().is_some() {
+                visit(&path.join(&b'.'), None)?;
+            }
             let single = match value {
                 ValueRef::Array(_) => items.is_empty().then_some(ValueRef::Undefined),
                 _ => Some(value),
@@ -91,7 +100,7 @@ impl Wildcard {
                     ValueRef::Document(inner) if !inner.is_empty() => {
                         self.visit(inner, path, context, visit)?;
                     }
-                    _ if self.holds(path) => visit(&path.join(&b'.'), value)?,
+                    _ if self.holds(path) => visit(&path.join(&b'.'), Some(value))?,
                     _ => {}
                 }
             }

@@ -8,7 +8,7 @@ use super::{
     physical::{Layout, PhysicalPlan, ShardStages},
     rules,
 };
-use crate::{Collator, Context, Effort, Filter, Result};
+use crate::{Collator, Context, Effort, Filter, Result, index::Index};
 
 /// A filter, which keeps no document and so can run on borrowed pages, and the stages after it.
 #[derive(Debug)]
@@ -54,6 +54,15 @@ impl ShardPipeline {
         let is_match = filter.matches(document, self.rest.context())?;
         self.matches += u64::from(is_match);
         Ok(is_match)
+    }
+
+    /// Returns false if the fields that an entry of `index` has copied show that the filter refuses
+    /// its document.
+    pub fn may_accept(&self, copy: &Document, index: &Index) -> Result<bool> {
+        let Some(filter) = self.filter.as_ref().filter(|_| !index.is_for_search()) else {
+            return Ok(true);
+        };
+        filter.may_match(copy, &|name| index.copies(name), self.rest.context())
     }
 
     /// Returns whether the matches have to pass through [`rest`](Self::rest).

@@ -13,7 +13,7 @@ use super::{
     transform::Transform,
 };
 use crate::{
-    Context, Fields, Filter, KeyRange, Result, Sort, dependencies::Uses, vector::VectorSearch,
+    Context, Fields, Filter, KeyRange, Path, Result, Sort, dependencies::Uses, vector::VectorSearch,
 };
 
 /// A parsed query, before it is divided between shards and router.
@@ -25,6 +25,8 @@ pub struct LogicalPlan {
     pub(super) sink: Option<Sink>,
     /// The fields of the results that the caller reads.
     pub(super) result_fields: Fields,
+    /// The path whose different values are all that the caller reads.
+    pub(super) result_values: Option<Path>,
     pub(super) scan: ScanPlan,
     /// The names of the rules that have changed the plan.
     pub(super) applied: Vec<&'static str>,
@@ -37,6 +39,7 @@ impl LogicalPlan {
             stages: Vec::new(),
             sink: None,
             result_fields: Fields::ALL,
+            result_values: None,
             scan: ScanPlan::default(),
             applied: Vec::new(),
         }
@@ -46,6 +49,12 @@ impl LogicalPlan {
     #[must_use]
     pub fn with_result_fields(self, result_fields: Fields) -> Self {
         Self { result_fields, ..self }
+    }
+
+    /// Declares that the caller reads only the different values at a path, if there is one.
+    #[must_use]
+    pub fn with_result_values(self, result_values: Option<Path>) -> Self {
+        Self { result_values, ..self }
     }
 
     /// Returns where the input comes from.
@@ -124,6 +133,12 @@ pub struct ScanPlan {
     pub sort: Option<Sort>,
     /// The number of matches, in that order, after which the query ends.
     pub limit: Option<u64>,
+    /// The number of matches, in that order, that the query drops unread.
+    pub skip: u64,
+    /// A path such that, of the matches with one value at it, only the first in that order matters.
+    pub distinct: Option<Path>,
+    /// The size of the `$sample` with which the query begins.
+    pub sample: Option<u64>,
     /// The fields that the query reads.
     pub fields: Fields,
     /// `None` for all keys.
@@ -144,6 +159,9 @@ impl Default for ScanPlan {
             ids: IdSelection::All,
             sort: None,
             limit: None,
+            skip: 0,
+            distinct: None,
+            sample: None,
             fields: Fields::ALL,
             id_ranges: None,
         }

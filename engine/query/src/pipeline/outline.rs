@@ -83,6 +83,9 @@ fn describe_scan(scan: &ScanPlan) -> Document {
         .append_some("filter", filter)
         .append_some("sort", scan.sort.as_ref().map(|sort| shown(sort.to_spec().into())))
         .append_some("limit", scan.limit.map(number))
+        .append_some("skip", (scan.skip > 0).then(|| number(scan.skip)))
+        .append_some("distinct", scan.distinct.as_ref().map(|path| shown(path.to_string().into())))
+        .append_some("sample", scan.sample.map(number))
         .append_some("fields", scan.fields.names().map(names));
     fields.finish()
 }

@@ -12,7 +12,7 @@ use super::{
     sink::Sink,
     source::Source,
 };
-use crate::{Context, Sort, dependencies::Uses};
+use crate::{Context, Filter, Sort, dependencies::Uses};
 
 /// Where the input of a query is stored, and how the shards have chosen to read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,9 +121,14 @@ pub struct PhysicalPlan {
 }
 
 impl PhysicalPlan {
+    /// Returns whether the documents that the shards pass on all match the filter of the scan.
+    pub fn shards_see_matches(&self) -> bool {
+        self.at_router.first().and_then(LogicalStage::as_filter).is_none_or(Filter::is_empty)
+    }
+
     /// Returns the plan in which the router runs all stages.
     pub(super) fn at_router(plan: LogicalPlan, layout: Layout, context: &Context) -> Self {
-        let LogicalPlan { source, stages, sink, scan, applied, result_fields: _ } = plan;
+        let LogicalPlan { source, stages, sink, scan, applied, .. } = plan;
         let merge = (layout.shards > 1).then(|| layout.order.merge(&scan, context));
         Self { scan, at_shard: None, merge, at_router: stages, source, sink, applied }
     }

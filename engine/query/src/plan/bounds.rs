@@ -9,7 +9,7 @@ use crate::{
     Context, KeyRange, Result,
     filter::{
         Comparison, Node, Predicate, RegexTest,
-        ranges::{intersection, may_hold_text, of_regex, union},
+        ranges::{compared, intersection, may_hold_text, of_regex, union},
     },
     path::array_index,
 };
@@ -77,6 +77,25 @@ impl Bounds {
         }
     }
 
+    /// Returns the bounds that hold those of all `parts`.
+    fn unite(parts: Vec<Self>) -> Self {
+        if parts.iter().any(|it| matches!(it, Self::Ranges(_))) {
+            return Self::Ranges(union(parts.into_iter().flat_map(Self::into_ranges).collect()));
+        }
+        Self::points(parts.into_iter().flat_map(Self::into_ranges).map(|it| it.start).collect())
+    }
+
+    pub(super) fn count(&self) -> usize {
+        match self {
+            Self::Points(keys) => keys.len(),
+            Self::Ranges(ranges) => ranges.len(),
+        }
+    }
+
+    pub(super) fn is_all(&self) -> bool {
+        matches!(self, Self::Ranges(ranges) if ranges.iter().any(KeyRange::is_all))
+    }
+
     fn complement(self) -> Self {
         let (mut gaps, mut rest) = (Vec::new(), KeyRange::all());
         for range in self.into_ranges() {
@@ -110,27 +129,62 @@ pub(super) struct Subject<'a> {
 impl Subject<'_> {
     /// Returns what conditions that must all hold imply for the field.
     pub(super) fn constrain(self, conditions: &[&Node]) -> Result<Option<Constraint>> {
+        let all = self.of_each(conditions)?.into_iter().map(|(_, one)| one);
+        Ok(all.take(if self.has_arrays { 1 } else { INTERSECTIONS_MAX }).reduce(|a, b| {
+            Constraint {
+                bounds: a.bounds.intersect(b.bounds),
+                is_present: a.is_present || b.is_present,
+            }
+        }))
+    }
+
+    /// Returns the conditions that constrain the field, each with what it implies, the best first.
+    pub(super) fn of_each<'n>(
+        self,
+        conditions: &[&'n Node],
+    ) -> Result<Vec<(&'n Node, Constraint)>> {
         let mut all = Vec::new();
         for condition in conditions {
             if all.len() < INTERSECTIONS_MAX {
-                all.extend(self.of_node(condition)?);
+                all.extend(self.of_node(condition)?.map(|one| (*condition, one)));
             }
         }
         // A filter takes an item without a field named like an array index as null; a key does not.
-        if self.has_arrays && self.path.iter().any(|name| array_index(name).is_some()) {
-            all.retain(|one| !one.bounds.has_type(Type::Null));
+        if self.has_arrays && self.has_positions() {
+            all.retain(|(_, one)| !one.bounds.has_type(Type::Null));
         }
-        if self.has_arrays {
-            return Ok(all.into_iter().min_by_key(|one| match &one.bounds {
-                Bounds::Points(keys) => keys.len(),
-                Bounds::Ranges(ranges) if ranges.iter().any(KeyRange::is_all) => usize::MAX,
-                Bounds::Ranges(_) => usize::MAX - 1,
-            }));
+        all.sort_by_key(|(_, one)| match &one.bounds {
+            Bounds::Points(keys) => keys.len(),
+            ranges => usize::MAX - usize::from(!ranges.is_all()),
+        });
+        Ok(all)
+    }
+
+    /// Returns what holds if any of the branches does.
+    fn of_branches(self, branches: &[Node]) -> Result<Option<Constraint>> {
+        let (mut parts, mut is_present) = (Vec::new(), true);
+        for branch in branches {
+            let Some(one) = self.constrain(&branch.conditions())? else { return Ok(None) };
+            is_present &= one.is_present;
+            parts.push(one.bounds);
         }
-        Ok(all.into_iter().reduce(|a, b| Constraint {
-            bounds: a.bounds.intersect(b.bounds),
-            is_present: a.is_present || b.is_present,
-        }))
+        Ok(Some(Constraint { bounds: Bounds::unite(parts), is_present }))
+    }
+
+    /// Returns what a comparison in an expression implies. It takes a missing value for less than null.
+    fn of_bound(self, comparison: Comparison, value: ValueRef<'_>) -> Result<Option<Constraint>> {
+        let is_equality = comparison == Comparison::Eq;
+        let has_keys = !self.has_arrays || is_equality && value.kind() != Type::Array;
+        let Some(key) = self.key(value)?.filter(|_| has_keys) else { return Ok(None) };
+        let bounds = if is_equality {
+            Bounds::Points(vec![key])
+        } else {
+            let missing =
+                comparison.accepts(std::cmp::Ordering::Less).then(|| KeyRange::of_type(Type::Null));
+            let present = compared(comparison, prefix_range(key), KeyRange::all());
+            Bounds::Ranges(union(missing.into_iter().chain([present]).collect()))
+        };
+        Ok(Some(Constraint { is_present: is_equality && !bounds.has_type(Type::Null), bounds }))
     }
 
     fn of_node(self, node: &Node) -> Result<Option<Constraint>> {
@@ -140,6 +194,10 @@ impl Subject<'_> {
             Node::Field(path, Predicate::Exists) if is_ours(path) => {
                 let bounds = Bounds::Ranges(vec![KeyRange::all()]);
                 return Ok(Some(Constraint { bounds, is_present: true }));
+            }
+            Node::Or(branches) => return self.of_branches(branches),
+            Node::Bound(path, comparison, value) if is_ours(path) => {
+                return self.of_bound(*comparison, value.view());
             }
             Node::Field(path, Predicate::AnyItem(inner)) if is_ours(path) => self.of_item(inner)?,
             Node::Field(path, predicate) if is_ours(path) => self.of_predicate(predicate)?,
@@ -163,7 +221,7 @@ impl Subject<'_> {
         Ok(bounds.map(|bounds| Constraint { is_present: !bounds.has_type(Type::Null), bounds }))
     }
 
-    fn has_positions(self) -> bool {
+    pub(super) fn has_positions(self) -> bool {
         self.path.iter().any(|name| array_index(name).is_some())
     }
 
@@ -210,6 +268,10 @@ impl Subject<'_> {
             }
             Predicate::Regex(regex) => Some(self.with_regexes(Vec::new(), [&**regex])),
             Predicate::Mod { .. } => Some(Bounds::Ranges(vec![KeyRange::of_type(Type::Double)])),
+            // The keys of an array are those of its items.
+            Predicate::Type(types) if !types.contains(Type::Array) => {
+                Some(Bounds::Ranges(union(types.iter().map(KeyRange::of_type).collect())))
+            }
             _ => None,
         })
     }
@@ -252,13 +314,7 @@ impl Subject<'_> {
         if kind.is_number() {
             all.start = successor(&key::encode(ValueRef::Double(f64::NAN)));
         }
-        Ok(Some(Bounds::Ranges(union(vec![match comparison {
-            Comparison::Eq => prefix_range(key),
-            Comparison::Lt => KeyRange { end: key, ..all },
-            Comparison::Lte => KeyRange { end: successor(&key), ..all },
-            Comparison::Gt => KeyRange { start: successor(&key), ..all },
-            Comparison::Gte => KeyRange { start: key, ..all },
-        }]))))
+        Ok(Some(Bounds::Ranges(union(vec![compared(comparison, prefix_range(key), all)]))))
     }
 
     fn with_regexes<'r>(

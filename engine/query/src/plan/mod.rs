@@ -5,18 +5,21 @@
 //! except with `min`, `max` or a hint on an index that lacks documents.
 //!
 //! `bounds` derives the keys of one field from a filter, `scan` joins those of an index, and
-//! `partial` checks that a partial index has all matches.
+//! `partial` checks that a partial index has all matches. `union` reads the branches of a `$or`,
+//! or merges sorted scans. `seek` skips keys while a scan runs.
 
 mod access;
 mod bounds;
 mod partial;
 mod scan;
+mod seek;
 mod shape;
 #[cfg(test)]
 mod tests;
 mod text;
+mod union;
 
-use std::{cmp::Reverse, collections::BTreeMap, hash::Hasher};
+use std::{cmp::Reverse, hash::Hasher};
 
 use millpond_bson::{
     Document, ValueRef,
@@ -27,10 +30,11 @@ use self::scan::{Scan, Scanner};
 pub use self::{
     access::{Access, Available, Hint, Hints, Leg},
     bounds::prefix_range,
+    seek::{FieldKeys, Seeks, boundary_after},
     shape::{IndexFilter, hash_without_constants, shape_of},
 };
 use crate::{
-    Code, Context, Filter, KeyRange, Result, Sort,
+    Code, Context, Filter, KeyRange, Path, Result, Sort,
     error::fail,
     filter::{Node, ranges},
     index::ID_INDEX,
@@ -38,6 +42,8 @@ use crate::{
 
 /// The most candidates that are worth a trial.
 const CANDIDATES_MAX: usize = 6;
+/// The most conditions on one array that each give a candidate.
+const CHOICES_MAX: usize = 3;
 /// The work of considering one index for one set of conditions, without that of their values.
 const INDEX_STEPS: usize = 40;
 
@@ -52,8 +58,24 @@ pub struct Query<'a> {
     pub hints: &'a Hints,
     /// The top-level fields that the results are made of; `None` for whole documents.
     pub outputs: Option<&'a [String]>,
+    /// A path such that, of the matches with one value at it, only the first matters.
+    pub distinct: Option<&'a Path>,
+    /// Whether the reader can merge scans.
+    pub can_merge: bool,
     /// The context of the filter.
     pub context: &'a Context,
+}
+
+impl<'a> Query<'a> {
+    /// Returns the query for all of the whole matches.
+    pub fn new(
+        filter: &'a Filter,
+        sort: Option<&'a Sort>,
+        hints: &'a Hints,
+        context: &'a Context,
+    ) -> Self {
+        Self { filter, sort, hints, outputs: None, distinct: None, can_merge: true, context }
+    }
 }
 
 /// How promising an access is before any trial. Greater is better.
@@ -77,12 +99,16 @@ impl Query<'_> {
         } else if self.has_limits() {
             fail!(51173, "min and max require a hint");
         }
-        let conditions: Vec<&Node> = self.filter.root().conjuncts().iter().collect();
+        let conditions = self.filter.root().conditions();
         let mut all = self.single_scans(&conditions, indexes)?;
-        all.extend(self.union_of_scans(&conditions, indexes)?);
+        if !all.iter().any(|(promise, _)| promise.is_lookup) {
+            all.extend(self.unions(&conditions, indexes)?);
+            all.extend(self.merges(&conditions, indexes)?);
+        }
         all.sort_by_key(|(promise, access)| {
             Reverse((*promise, access.is_sorted, access.is_covered))
         });
+        all.dedup_by(|(_, next), (_, first)| next == first);
         let is_decided = all.first().is_some_and(|(promise, _)| promise.is_lookup);
         all.truncate(if is_decided { 1 } else { CANDIDATES_MAX });
         if all.is_empty() {
@@ -99,6 +125,9 @@ impl Query<'_> {
             _ if self.has_limits() || self.filter.root().text().is_some() => false,
             Some(Hint::Natural(_)) => true,
             Some(_) => false,
+            None if self.distinct.is_some_and(|path| !path.is_id()) => {
+                self.filter.id_key().is_some()
+            }
             None if self.filter.root().conjuncts().iter().all(is_on_id) && is_ordered => true,
             None => self.filter.id_key().is_some(),
         }
@@ -154,7 +183,7 @@ impl Query<'_> {
         let scanner = Scanner::new(available, self.context);
         let scan = match self.has_limits() {
             true => scanner.between(min, max)?,
-            false => scanner.scan(&Vec::from_iter(self.filter.root().conjuncts()))?,
+            false => scanner.scan(&self.filter.root().conditions(), 0)?,
         };
         // As in MongoDB, a hint on a sparse or a partial index leaves out what the index lacks.
         if available.index.wildcard.is_some() && (scan.bounded == 0 || !scan.is_complete) {
@@ -173,7 +202,7 @@ impl Query<'_> {
             return Ok(access);
         }
         conditions.retain(|condition| condition.text().is_some());
-        match self.union_of_scans(&conditions, indexes)? {
+        match self.unions(&conditions, indexes)?.into_iter().next() {
             Some((_, access)) => Ok(access),
             None => fail!(
                 Code::NO_QUERY_EXECUTION_PLANS,
@@ -188,23 +217,28 @@ impl Query<'_> {
     }
 
     fn by_index(&self, available: &Available, scanner: &Scanner<'_>, scan: Scan) -> Access {
-        let order = self.sort.and_then(|sort| scanner.order(sort, scan.fixed));
+        let order = self.sort.and_then(|sort| scanner.order(sort, &scan));
+        let distinct = self.distinct.filter(|_| self.sort.is_none() || order.is_some());
+        let seeks = scanner.seeks(&scan, distinct);
         Access {
-            legs: vec![Leg { index: Some(available.id), ranges: scan.ranges }],
+            legs: vec![Leg { seeks, ..Leg::new(Some(available.id), scan.ranges) }],
             direction: order.unwrap_or(Direction::Ascending),
             is_sorted: order.is_some(),
-            is_covered: self.is_covered_by(available),
             repeats: scan.repeats,
+            ..self.coverage_by(available)
         }
     }
 
-    fn is_covered_by(&self, Available { index, arrays, .. }: &Available) -> bool {
-        let is_copied = |path: &crate::Path| index.copies(&path.parts()[0]);
+    /// Returns an access without legs, which says what the entries of an index have of the query.
+    fn coverage_by(&self, Available { index, arrays, .. }: &Available) -> Access {
+        let is_copied = |path: &Path| index.copies(path.top());
         let is_tested = |leaf: &&Node| matches!(leaf, Node::Field(path, _) if is_copied(path));
-        arrays.0 == 0
-            && self.outputs.is_some_and(|all| all.iter().all(|name| index.copies(name.as_bytes())))
+        let covers_filter = arrays.0 == 0
             && self.sort.is_none_or(|sort| sort.fields().iter().all(|(path, _)| is_copied(path)))
-            && self.filter.root().leaves().iter().all(is_tested)
+            && self.filter.root().leaves().iter().all(is_tested);
+        let has_outputs =
+            self.outputs.is_some_and(|all| all.iter().all(|name| index.copies(name.as_bytes())));
+        Access { covers_filter, is_covered: covers_filter && has_outputs, ..Access::default() }
     }
 
     /// Returns the scans of one index each that narrow `conditions` or provide the sort.
@@ -224,45 +258,28 @@ impl Query<'_> {
         let bounded = usize::from(!ids.iter().any(KeyRange::is_all));
         let mut all = vec![(Promise { is_lookup, fixed: 0, bounded }, self.by_id(ids))];
         for available in indexes.iter().filter(|it| !it.index.is_for_search()) {
-            let scanner = Scanner::new(available, self.context);
-            let scan = scanner.scan(conditions)?;
-            let Scan { fixed, bounded, .. } = scan;
-            let is_lookup = available.index.is_unique() && fixed == available.index.fields.len();
-            if scan.is_complete {
-                let promise = Promise { is_lookup, fixed, bounded };
-                all.push((promise, self.by_index(available, &scanner, scan)));
-            }
-        }
-        all.retain(|(promise, access)| promise.bounded > 0 || access.is_sorted);
-        Ok(all)
-    }
-
-    /// Returns the scans for the first `$or` whose branches can each be narrowed.
-    fn union_of_scans(
-        &self,
-        conditions: &[&Node],
-        indexes: &[Available],
-    ) -> Result<Option<(Promise, Access)>> {
-        let unsorted = Self { sort: None, outputs: None, ..*self };
-        'alternatives: for condition in conditions {
-            let Node::Or(branches) = condition else { continue };
-            let mut by_index = BTreeMap::<_, Vec<KeyRange>>::new();
-            for branch in branches {
-                let scans = unsorted.single_scans(&Vec::from_iter(branch.conjuncts()), indexes)?;
-                let Some((_, best)) = scans.into_iter().max_by_key(|(promise, _)| *promise) else {
-                    continue 'alternatives;
-                };
-                for leg in best.legs {
-                    by_index.entry(leg.index).or_default().extend(leg.ranges);
+            let (scanner, mut choice, mut choices) = (Scanner::new(available, self.context), 0, 1);
+            while choice < choices {
+                let scan = scanner.scan(conditions, choice)?;
+                (choice, choices) = (choice + 1, scan.choices.min(CHOICES_MAX));
+                if scan.is_complete {
+                    all.push((
+                        Promise::of(available, &scan),
+                        self.by_index(available, &scanner, scan),
+                    ));
                 }
             }
-            let leg = |(index, all)| Leg { index, ranges: ranges::union(all) };
-            let legs: Vec<Leg> = by_index.into_iter().map(leg).collect();
-            if legs.iter().any(|leg| leg.index.is_some()) {
-                let promise = Promise { bounded: 1, ..Promise::default() };
-                return Ok(Some((promise, Access { legs, repeats: true, ..Access::default() })));
-            }
         }
-        Ok(None)
+        let skips_repeats = |it: &Access| it.is_covered && it.legs[0].seeks.distinct_fields > 0;
+        all.retain(|(promise, access)| {
+            promise.bounded > 0 || access.is_sorted || skips_repeats(access)
+        });
+        Ok(all)
+    }
+}
+
+impl Promise {
+    fn of(Available { index, .. }: &Available, &Scan { fixed, bounded, .. }: &Scan) -> Self {
+        Self { is_lookup: index.is_unique() && fixed == index.fields.len(), fixed, bounded }
     }
 }

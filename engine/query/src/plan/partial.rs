@@ -23,7 +23,7 @@ impl Implication<'_> {
             Node::Or(parts) => any(parts, |part| self.holds(conditions, part))?,
             _ => self.holds_for_field(conditions, partial)?,
         };
-        let in_branch = |branch: &Node| self.holds(&Vec::from_iter(branch.conjuncts()), partial);
+        let in_branch = |branch: &Node| self.holds(&branch.conditions(), partial);
         Ok(by_itself
             || any(conditions, |condition| match condition {
                 Node::Or(branches) => all(branches, in_branch),

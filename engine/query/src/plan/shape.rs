@@ -42,7 +42,7 @@ pub fn shape_of(find: &Find, collation: Option<&Document>) -> Result<u64> {
     let context = &Context::default().with_collator(collator);
     let (filter, sort) = (&Filter::parse(&find.filter, context)?, Sort::parse_find(&find.sort)?);
     let hints = &Hints::default();
-    Ok(Query { filter, sort: sort.as_ref(), hints, outputs: None, context }.shape())
+    Ok(Query::new(filter, sort.as_ref(), hints, context).shape())
 }
 
 /// Returns a hash of a command that ignores the constants in its filters and expressions.

@@ -44,6 +44,6 @@ pub(super) fn scan(
     }
     let ranges: Vec<_> = search.keys(&prefix, context)?.into_iter().map(prefix_range).collect();
     let repeats = ranges.len() > 1;
-    let legs = vec![Leg { index: Some(*id), ranges }];
+    let legs = vec![Leg::new(Some(*id), ranges)];
     Ok(Some(Access { legs, repeats, ..Access::default() }))
 }

@@ -115,7 +115,7 @@ fn long_lists_are_parsed_and_planned_on_the_pool() -> Result<()> {
     {
         let context = &Context::default();
         let filter = &assert_deferred(context, || Filter::parse(&spec, context));
-        let query = Query { filter, sort: None, hints, outputs: None, context };
+        let query = Query::new(filter, None, hints, context);
         assert_deferred(context, || query.candidates(&indexes));
         if spec.contains_key("_id") {
             assert_eq!(assert_deferred(context, || filter.id_ranges(context)).len(), 100_000);

@@ -44,7 +44,7 @@ pub(super) fn equalities(
     is_selected: impl Fn(&[u8]) -> bool,
     context: &Context,
 ) -> Result<Operators> {
-    if filter.root().leaves().iter().any(|leaf| matches!(leaf, filter::Node::Expr(_))) {
+    if filter.root().leaves().iter().any(|leaf| matches!(leaf, filter::Node::Expr(..))) {
         fail!(Code::QUERY_FEATURE_NOT_ALLOWED, "$expr is not allowed in the filter of an upsert");
     }
     let (mut operators, mut seen) = (Operators::new(BTreeMap::new()), BTreeMap::new());

@@ -134,7 +134,8 @@ fn wrap(read: Document, find: &Find, command: &str, explained: &Explained) -> Do
     if explained.access == Access::Totals {
         return doc! {"stage": "RECORD_STORE_FAST_COUNT"};
     }
-    let is_covered = read.get("stage").and_then(ValueRef::as_str) == Some("IXSCAN");
+    let stage = read.get("stage").and_then(ValueRef::as_str);
+    let is_covered = matches!(stage, Some("IXSCAN" | "DISTINCT_SCAN" | "SORT_MERGE"));
     let projection = if is_covered { "PROJECTION_COVERED" } else { "PROJECTION_DEFAULT" };
     let is_sorting = !find.sort.is_empty() && !explained.sorted_by_scan;
     let stages = [

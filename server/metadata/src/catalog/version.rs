@@ -23,6 +23,8 @@ impl ClusterVersion {
     pub const SHORT_REPLICAS: Self = Self(2);
     /// The catalog has the records of backups and restores, and nodes serve their calls.
     pub const BACKUPS: Self = Self(3);
+    /// Shards merge sorted scans of indexes.
+    pub const MERGED_SCANS: Self = Self(3);
 }
 
 impl fmt::Display for ClusterVersion {

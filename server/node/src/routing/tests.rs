@@ -203,6 +203,9 @@ fn long_reads_leave_the_core() {
         let scan = Operation::Scan(Scan {
             index: None,
             is_covered: false,
+            seeks: <_>::default(),
+            merge: None,
+            dropped: 0,
             ranges: vec![KeyRange::all()],
             direction: Direction::Ascending,
             resume_after: None,

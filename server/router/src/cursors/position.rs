@@ -10,8 +10,8 @@ use millpond_metadata::catalog::Collection;
 use millpond_query::{
     KeyRange,
     index::IndexId,
-    pipeline::{ShardStages, Work},
-    plan::{Access, Leg},
+    pipeline::{PhysicalPlan, ShardStages, Work},
+    plan::{Access, Leg, Seeks},
 };
 use millpond_resources::SeenIds;
 use millpond_shard::{CommitTime, Order, ReadConcern, Scan, Scanned};
@@ -39,7 +39,13 @@ pub(crate) struct Position {
     /// The index that the ranges are in, and the scans that follow; the next is the last.
     index: Option<IndexId>,
     later: Vec<Leg>,
+    seeks: Seeks,
+    /// The legs that the shard merges, in place of those.
+    merge: Option<Box<Access>>,
     is_covered: bool,
+    covers_filter: bool,
+    /// The further documents that the query drops unread.
+    dropped: u64,
     /// The documents so far, if one can occur again.
     seen: Option<SeenIds>,
     direction: Direction,
@@ -74,7 +80,11 @@ impl Position {
             ranges_bytes,
             index: None,
             later: Vec::new(),
+            seeks: Seeks::default(),
+            merge: None,
             is_covered: false,
+            covers_filter: false,
+            dropped: 0,
             seen: None,
             direction,
             order: Order::Keys,
@@ -94,11 +104,25 @@ impl Position {
             return;
         }
         self.order = Order::Keys;
-        self.ranges_bytes = access.legs.iter().flat_map(|leg| &leg.ranges).map(bytes_of).sum();
+        let sought = access.legs.iter().flat_map(|leg| &leg.seeks.fields).flat_map(|it| &it.ranges);
+        self.ranges_bytes =
+            access.legs.iter().flat_map(|leg| &leg.ranges).chain(sought).map(bytes_of).sum();
         (self.direction, self.is_covered) = (access.direction, access.is_covered);
         self.seen = access.repeats.then(SeenIds::default);
-        (self.ranges, self.later) = (Vec::new(), access.legs.into_iter().rev().collect());
+        (self.ranges, self.covers_filter) = (Vec::new(), access.covers_filter);
+        if let Some(first) = access.legs.first().filter(|_| !access.merge.is_empty()) {
+            self.later = vec![Leg::new(first.index, vec![KeyRange::all()])];
+            self.merge = Some(Box::new(access));
+        } else {
+            self.later = access.legs.into_iter().rev().collect();
+        }
         self.skip_finished_legs();
+    }
+
+    /// Lets the shard spare itself the first documents of a scan that has not begun, which the query
+    /// drops.
+    pub(crate) fn set_dropped(&mut self, count: u64) {
+        self.dropped = if self.covers_filter && !self.repeats() { count } else { 0 };
     }
 
     /// Whether the scan reads a secondary index.
@@ -110,7 +134,7 @@ impl Position {
         while self.ranges.is_empty()
             && let Some(leg) = self.later.pop()
         {
-            (self.index, self.ranges) = (leg.index, leg.ranges);
+            (self.index, self.ranges, self.seeks) = (leg.index, leg.ranges, leg.seeks);
             if self.direction == Direction::Ascending {
                 self.ranges.reverse();
             }
@@ -155,21 +179,24 @@ impl Position {
     /// keys and index entries, so all continue behind the same key.
     pub(super) fn split(&mut self, parts: Vec<Address>) -> Vec<Self> {
         let stage_counts = vec![0; self.stage_counts.len()];
-        let rest = Self { stage_counts, examined: 0, keys: 0, ..self.clone() };
+        let rest = Self { stage_counts, examined: 0, keys: 0, dropped: 0, ..self.clone() };
         (self.ranges, self.ranges_bytes, self.later, self.seen) = (Vec::new(), 0, Vec::new(), None);
         parts.into_iter().map(|address| Self { address, ..rest.clone() }).collect()
     }
 
-    /// Makes the shard pass each page of a scan that has not begun through `stages`.
-    pub(crate) fn set_stages(&mut self, stages: Option<ShardStages>) {
-        self.stage_counts = vec![0; stages.as_ref().map_or(0, |all| all.stages.len())];
-        self.stages = stages;
+    /// Makes the shard pass each page of a scan that has not begun through its stages of a plan.
+    pub(crate) fn set_stages(&mut self, plan: &PhysicalPlan) {
+        self.stages.clone_from(&plan.at_shard);
+        self.stage_counts = vec![0; self.stages.as_ref().map_or(0, |all| all.stages.len())];
+        if !plan.shards_see_matches() {
+            self.seeks.distinct_fields = 0;
+        }
     }
 
     /// Makes a scan that has not begun read all of a capped collection, in the order of insertion.
     pub(crate) fn set_order(&mut self, order: Order) {
         (self.order, self.ranges) = (order, vec![KeyRange::all()]);
-        (self.index, self.later, self.seen) = (None, Vec::new(), None);
+        (self.index, self.later, self.seen, self.merge) = (None, Vec::new(), None, None);
     }
 
     pub(crate) fn is_reversed(&self) -> bool {
@@ -198,6 +225,9 @@ impl Position {
             bytes_max: PAGE_BYTES,
             concern: self.concern,
             order: self.order,
+            seeks: self.seeks.clone(),
+            merge: self.merge.clone(),
+            dropped: self.dropped.min(PAGE_DOCUMENTS_MAX) as u32,
         }
     }
 
@@ -209,6 +239,7 @@ impl Position {
             self.skip_finished_legs();
         }
         self.note_time(page.time);
+        self.dropped = self.dropped.saturating_sub(page.documents.len() as u64);
         self.examined += page.examined;
         self.keys += page.keys;
         add_counts(&mut self.stage_counts, &page.stage_counts);

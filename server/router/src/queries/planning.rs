@@ -13,6 +13,7 @@ use crate::{
     target::Target,
 };
 use millpond_bson::{Str, key::Direction};
+use millpond_metadata::catalog::ClusterVersion;
 use millpond_query::{
     Context, Sort,
     pipeline::{Layout, LogicalPlan, ScanOrder},
@@ -34,8 +35,14 @@ impl Queries<'_> {
         let Some(target) = target else {
             return Ok((self.scan(namespace, None, Vec::new(), None, options), Layout::UNSTORED));
         };
-        let request =
-            needs_plan(plan, context, options).then(|| plan_request(plan, context, options));
+        let request = needs_plan(plan, context, options).then(|| {
+            Box::new(PlanRequest {
+                can_merge: self.router.catalog.borrow().version() >= ClusterVersion::MERGED_SCANS,
+                // The samples of several shards would have to be weighted by their sizes.
+                sample: plan.scan().sample.filter(|_| !target.is_sharded()),
+                ..plan_request(plan, context, options)
+            })
+        });
         let by_id = plan.scan().id_direction(context).filter(|_| request.is_none());
         let shards = target.is_sharded().then(|| shards_for(&target, plan, context)).transpose()?;
         let mut query = self.scan(namespace, Some(target), plan.take_id_ranges(), by_id, options);
@@ -84,11 +91,15 @@ impl Queries<'_> {
     }
 }
 
-fn plan_request(plan: &LogicalPlan, context: &Context, options: &ReadOptions) -> Box<PlanRequest> {
+fn plan_request(plan: &LogicalPlan, context: &Context, options: &ReadOptions) -> PlanRequest {
     let scan = plan.scan();
     let as_text =
         |names: &[Str]| names.iter().map(|name| Some(name.as_str()?.to_owned())).collect();
-    Box::new(PlanRequest {
+    PlanRequest {
+        distinct: scan
+            .distinct
+            .as_ref()
+            .and_then(|path| String::from_utf8(path.parts().join(&b'.')).ok()),
         vector_search: plan.vector_search().map(|search| search.spec().clone()),
         filter: scan.filter.clone(),
         collation: context.collation().cloned(),
@@ -100,7 +111,8 @@ fn plan_request(plan: &LogicalPlan, context: &Context, options: &ReadOptions) ->
         limit: scan.limit,
         concern: options.concern,
         explains: options.explains,
-    })
+        ..PlanRequest::default()
+    }
 }
 
 /// Returns the shards that can have input for a plan. There is at least one.

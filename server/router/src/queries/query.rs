@@ -27,9 +27,12 @@ use millpond_shard::{CommitTime, ReadConcern};
 pub(super) fn needs_plan(plan: &LogicalPlan, context: &Context, options: &ReadOptions) -> bool {
     let (everything, hints) = (Filter::default(), &options.hints);
     let (filter, sort) = (plan.scan_filter().unwrap_or(&everything), plan.scan().sort.as_ref());
+    let distinct = plan.scan().distinct.as_ref();
     options.explains
         || plan.vector_search().is_some()
-        || !plan::Query { filter, sort, hints, outputs: None, context }.needs_no_index()
+        || plan.scan().sample.is_some()
+        || !plan::Query { distinct, ..plan::Query::new(filter, sort, hints, context) }
+            .needs_no_index()
 }
 
 /// A plan to which the rules were applied that do not depend on shards.
@@ -136,13 +139,16 @@ impl Query {
         self.outline = options.explains.then(|| Box::new(Outline::of(&plan)));
         match (&mut self.cursor.input, plan.merge.take()) {
             (Input::Shard(position), _) => {
-                position.set_stages(plan.at_shard.take());
+                position.set_stages(&plan);
                 let is_natural = matches!(layout.order, ScanOrder::Natural(_));
+                if !is_natural || plan.scan.sort.is_none() {
+                    position.set_dropped(plan.scan.skip);
+                }
                 self.cursor.order =
                     (!is_natural).then(|| layout.order.merge(&plan.scan, &context).into());
             }
             (Input::Shards(scatter), Some(order)) => {
-                scatter.positions_mut().for_each(|it| it.set_stages(plan.at_shard.clone()));
+                scatter.positions_mut().for_each(|it| it.set_stages(&plan));
                 scatter.set_order(order);
             }
             _ => {}
@@ -203,8 +209,10 @@ impl Queries<'_> {
             .outputs
             .take()
             .map_or(Fields::ALL, |names| names.into_iter().map(Into::into).collect());
+        let values = options.distinct.take();
         let parse = move |context| {
-            Ok((LogicalPlan::find(&find, &context)?.with_result_fields(outputs.clone()), context))
+            let plan = LogicalPlan::find(&find, &context)?.with_result_fields(outputs.clone());
+            Ok((plan.with_result_values(values.clone()), context))
         };
         let mut parsed = self.parse_query(target.as_ref(), &options, parse).await?;
         let (query, layout) =

@@ -8,7 +8,7 @@ use super::{
 use crate::{cursors::Cursor, error::Result, parser::ReadOptions, reservation::Reservation};
 use millpond_bson::{Array, Document, array};
 use millpond_metadata::catalog::Namespace;
-use millpond_query::{Distinct, pipeline::Find};
+use millpond_query::{Distinct, Path, pipeline::Find};
 use millpond_resources::{Activity, MemoryPermit, evaluator::Movable};
 use millpond_runtime::Rt;
 use millpond_shard::CommitTime;
@@ -128,7 +128,8 @@ impl Queries<'_> {
         let find = Find { filter: filter.clone(), ..Find::default() };
         let field = str::from_utf8(key).ok().and_then(|path| path.split('.').next());
         let outputs = field.map(|field| vec![field.to_owned()]);
-        self.find(namespace, &find, &ReadOptions { outputs, ..options.clone() }).await
+        let distinct = Path::parse(key).ok();
+        self.find(namespace, &find, &ReadOptions { outputs, distinct, ..options.clone() }).await
     }
 
     /// Returns the different values that the matching documents have at the path `key`, in order.

@@ -258,7 +258,7 @@ fn plan(request: &PlanRequest) -> Planned {
     let is_descending = first.is_some_and(|(_, sign)| sign.as_i32() == Some(-1));
     let index = first.filter(|(name, _)| *name == "n").map(|_| IndexId(1));
     let access = Access {
-        legs: vec![Leg { index, ranges: vec![KeyRange::all()] }],
+        legs: vec![Leg::new(index, vec![KeyRange::all()])],
         direction: if is_descending { Direction::Descending } else { Direction::Ascending },
         is_sorted: first.is_some(),
         ..Access::default()

@@ -7,15 +7,17 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_bson::key::Direction;
-use millpond_query::KeyRange;
+use millpond_query::{KeyRange, plan::boundary_after};
 use millpond_runtime::{Rt, Runtime};
 use millpond_shard::{entry::Entry, indexes::IndexEntry};
 use millpond_store::{Incarnation, Row, Scan, Time};
-use std::vec;
+use std::{collections::VecDeque, vec};
 
 /// Limits of a page of the store, which is all that a cursor holds in memory.
 const PAGE_ROWS_MAX: usize = 1024;
 const PAGE_BYTES_MAX: usize = 64 * 1024;
+/// Rows of the first page after a seek that has left most of a page unread.
+const SOUGHT_ROWS: usize = 4;
 
 /// A position in the documents of a shard.
 pub(crate) struct Cursor<'a> {
@@ -28,10 +30,10 @@ pub(crate) struct Cursor<'a> {
     rows_expected: usize,
     /// Rows of a page beyond the expected ones. Pages grow, because most callers stop early.
     page_rows: usize,
-    /// What remains: the rest of a page, the rest of a range, and further ranges.
+    page_bytes: usize,
+    /// What remains: the rest of a page, and the ranges after it in the order of the scan.
     rows: vec::IntoIter<Row>,
-    scan: Option<Scan>,
-    ranges: vec::IntoIter<KeyRange>,
+    ranges: VecDeque<KeyRange>,
 }
 
 impl<'a> Cursor<'a> {
@@ -55,9 +57,9 @@ impl<'a> Cursor<'a> {
             at,
             rows_expected,
             page_rows: rows_expected.clamp(1, PAGE_ROWS_MAX),
+            page_bytes: PAGE_BYTES_MAX,
             rows: vec::IntoIter::default(),
-            scan: None,
-            ranges: ranges.into_iter(),
+            ranges: ranges.into(),
         }
     }
 
@@ -68,7 +70,27 @@ impl<'a> Cursor<'a> {
 
     /// Whether it is known, without a read, that no document remains.
     pub(crate) fn is_finished(&self) -> bool {
-        self.rows.len() == 0 && self.scan.is_none() && self.ranges.len() == 0
+        self.rows.len() == 0 && self.ranges.is_empty()
+    }
+
+    /// Makes it hold its part of the memory that one cursor would.
+    pub(crate) fn share_among(&mut self, cursors: usize) {
+        self.page_bytes = PAGE_BYTES_MAX / cursors.clamp(1, 32);
+    }
+
+    /// Skips the keys that a scan has passed at this boundary.
+    pub(crate) fn seek(&mut self, boundary: &[u8]) {
+        let is_passed =
+            |row: &Row| (*row.key < *boundary) == (self.direction == Direction::Ascending);
+        let passed = self.rows.as_slice().partition_point(is_passed);
+        self.rows.by_ref().take(passed).for_each(drop);
+        if self.rows.len() > 0 {
+            return;
+        } else if passed + 1 >= SOUGHT_ROWS {
+            (self.rows_expected, self.page_rows) = (0, SOUGHT_ROWS);
+        }
+        while self.ranges.pop_front_if(|range| !range.skip_to(boundary, self.direction)).is_some() {
+        }
     }
 
     /// Returns the next key with its version.
@@ -88,11 +110,9 @@ impl<'a> Cursor<'a> {
             rt.yield_if_needed().await;
             if let Some(row) = self.rows.next() {
                 return Ok(Some((row.key, row.value)));
-            } else if let Some(scan) = self.scan.take() {
-                self.read_page(scan).await?;
-            } else if let Some(range) = self.ranges.next() {
+            } else if let Some(range) = self.ranges.pop_front() {
                 let (Some(key), None) = (range.as_point(), self.index) else {
-                    self.scan = Some(self.scan_of(range));
+                    self.read_page(range).await?;
                     continue;
                 };
                 if let Some(value) = self.storage.value(key, self.at).await? {
@@ -109,14 +129,15 @@ impl<'a> Cursor<'a> {
             Direction::Descending => millpond_store::Direction::Reverse,
         };
         let documents = self.storage.documents_in(range);
-        let scan = Scan { direction, at: self.at, bytes_max: PAGE_BYTES_MAX, ..documents };
+        let scan = Scan { direction, at: self.at, bytes_max: self.page_bytes, ..documents };
         match self.index {
             Some(incarnation) => Scan { incarnation, tree: ENTRIES, ..scan },
             None => scan,
         }
     }
 
-    async fn read_page(&mut self, mut scan: Scan) -> Result<()> {
+    async fn read_page(&mut self, mut range: KeyRange) -> Result<()> {
+        let mut scan = self.scan_of(range.clone());
         scan.rows_max = match self.rows_expected {
             0 => self.page_rows,
             expected => expected.min(PAGE_ROWS_MAX),
@@ -125,9 +146,9 @@ impl<'a> Cursor<'a> {
         let page = self.storage.page(&scan).await?;
         self.rows_expected = self.rows_expected.saturating_sub(page.rows.len());
         self.rows = page.rows.into_iter();
-        if let Some(key) = page.resume {
-            scan.resume_after(key);
-            self.scan = Some(scan);
+        let rest = page.resume.map(|key| boundary_after(&key, self.direction));
+        if rest.is_some_and(|boundary| range.skip_to(&boundary, self.direction)) {
+            self.ranges.push_front(range);
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! adds are later, so it never meets a document that it has moved ahead of its own position.
 //! A transaction searches its snapshot in this way, also by `_id`.
 
-use crate::{execution::Execution, failure::Result, reader::Reader};
+use crate::{execution::Execution, failure::Result, legs::Legs};
 use bytes::Bytes;
 use millpond_query::plan::Access;
 use millpond_resources::{Activity, Charge, SeenIds};
@@ -20,8 +20,7 @@ const UNCHARGED_BYTES_MAX: usize = 16 << 10;
 pub(crate) struct IndexCandidates<'a> {
     shard: &'a Execution<'a>,
     staged: Vec<Bytes>,
-    /// The unfinished scans; the next is the last.
-    readers: Vec<Reader<'a>>,
+    legs: Legs<'a>,
     /// The offset of the first record that the scans do not see.
     end: Offset,
     is_sorted: bool,
@@ -44,17 +43,13 @@ impl<'a> IndexCandidates<'a> {
                 }
             }
         })?;
-        let (mut seen, mut readers) = (SeenIds::default(), Vec::new());
+        let mut seen = SeenIds::default();
         staged.retain(|id| seen.insert(id));
         staged.reverse();
-        for leg in access.legs.into_iter().rev() {
-            let time = snapshot.unwrap_or(state.time);
-            let reader = Reader::open(shard, leg, access.direction, time, ROWS_EXPECTED);
-            readers.push(reader.await?);
-        }
         let (is_sorted, repeats) = (access.is_sorted, access.repeats);
+        let legs = Legs::open(shard, access, snapshot.unwrap_or(state.time), ROWS_EXPECTED).await?;
         let memory = shard.host.query_memory();
-        Ok(Self { shard, staged, readers, end: state.end, is_sorted, repeats, seen, memory })
+        Ok(Self { shard, staged, legs, end: state.end, is_sorted, repeats, seen, memory })
     }
 
     /// Returns the key of the next document, with its visible version unless it is deleted.
@@ -75,20 +70,16 @@ impl<'a> IndexCandidates<'a> {
             self.shard.rt().yield_if_needed().await;
             return Ok(Some(id));
         }
-        while let Some(reader) = self.readers.last_mut() {
-            match reader.next().await? {
-                None => drop(self.readers.pop()),
-                Some(found) if self.seen.contains(&found.id) => {}
-                Some(found) => {
-                    if self.repeats
-                        && self.seen.insert(&found.id)
-                        && self.seen.memory_bytes() > UNCHARGED_BYTES_MAX
-                    {
-                        self.memory.resize(self.seen.memory_bytes(), Activity::Running)?;
-                    }
-                    return Ok(Some(found.id));
-                }
+        while let Some(found) = self.legs.next().await? {
+            if found.is_excluded || self.seen.contains(&found.id) {
+                continue;
+            } else if self.repeats
+                && self.seen.insert(&found.id)
+                && self.seen.memory_bytes() > UNCHARGED_BYTES_MAX
+            {
+                self.memory.resize(self.seen.memory_bytes(), Activity::Running)?;
             }
+            return Ok(Some(found.id));
         }
         Ok(None)
     }

@@ -16,8 +16,8 @@
 //! 1. [`requests`]: [`mod@write`] with [`candidates`], [`index_candidates`], [`index_check`] and
 //!    [`rules`]; [`read`] and [`reduce`]; [`changes`]; [`index_commands`]; [`close`]; [`commit`]
 //!    and [`local_commit`]; [`merge`] for the changes of other regions. They share [`versions`],
-//!    [`capped`], the [`planner`], the [`reader`] with [`time_travel`], [`isolation`],
-//!    the [`page_filter`] and an [`execution`].
+//!    [`capped`], the [`planner`] and the [`sample`], the [`legs`] and their [`reader`] with
+//!    [`time_travel`], [`isolation`], the [`page_filter`] and an [`execution`].
 //! 2. The shards of a log directory: [`directory`], its background tasks, and its [`recent`]
 //!    records.
 //! 3. One shard: [`replica`]; its [`leader`] state, with [`locks`], the [`workspace`] of each
@@ -42,6 +42,7 @@ mod index_tree;
 mod indexes;
 mod isolation;
 mod leader;
+mod legs;
 mod local_commit;
 mod locks;
 pub mod merge;
@@ -57,6 +58,7 @@ mod reduce;
 mod replica;
 mod requests;
 mod rules;
+mod sample;
 mod shards;
 mod storage;
 mod time_travel;

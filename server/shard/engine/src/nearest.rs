@@ -37,12 +37,12 @@ pub(crate) async fn plan(
 
     let (mut ranges, mut stage) = (vec![KeyRange::all()], doc! {"stage": "COLLSCAN"});
     if let Some(candidates) = parsed(&search).candidates() {
-        let leg = Leg { index: Some(definition.id), ranges };
+        let leg = Leg::new(Some(definition.id), ranges);
         ranges = scan_index(shard, &mut search, leg, time, candidates).await?;
         stage = doc! {"stage": "VECTOR_SCAN", "indexName": name, "candidates": ranges.len() as i32};
     }
     if let Some(best) = parsed(&search).best() {
-        ranges = rank_exactly(shard, &mut search, Leg { index: None, ranges }, time, best).await?;
+        ranges = rank_exactly(shard, &mut search, Leg::new(None, ranges), time, best).await?;
     }
     let plans =
         Vec::from_iter(request.explains.then(|| doc! {"stage": "FETCH", "inputStage": stage}));

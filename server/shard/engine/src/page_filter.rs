@@ -5,11 +5,12 @@
 //! requests larger pages while it needs more. It notices a killed query only between two pages, so
 //! these have a time limit too.
 
-use crate::{execution::Execution, failure::Result};
+use crate::{execution::Execution, failure::Result, reader::Found};
 use millpond_bson::Document;
-use millpond_query::{Effort, pipeline::ShardPipeline};
+use millpond_query::{Effort, index::Index, pipeline::ShardPipeline};
 use millpond_resources::evaluator::Movable;
 use millpond_runtime::{Nanos, Rt};
+use std::sync::Arc;
 
 /// Time after which a page that evaluates stages ends.
 pub(crate) const PAGE_NS: Nanos = 100_000_000;
@@ -19,6 +20,9 @@ const READ_AHEAD_FACTOR: u64 = 4;
 const READ_AHEAD_MIN: u64 = 64;
 /// Brief evaluations between two readings of the clock.
 const CLOCK_INTERVAL: u64 = 32;
+
+/// The copies in index entries that are tested in vain before a page stops testing them.
+const COPIES_TRIED: u32 = 32;
 
 /// What becomes of a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +43,8 @@ pub(crate) struct PageFilter<'a> {
     /// The documents before the first match.
     before_match: Option<u64>,
     is_late: bool,
+    /// The further copies to test; `None` once one has spared a fetch.
+    copies_left: Option<u32>,
 }
 
 impl<'a> PageFilter<'a> {
@@ -56,12 +62,35 @@ impl<'a> PageFilter<'a> {
             evaluated: 0,
             before_match: None,
             is_late: false,
+            copies_left: Some(COPIES_TRIED),
         }
     }
 
     /// Whether every document matches.
     pub(crate) fn is_empty(&self) -> bool {
         self.stages.is_none()
+    }
+
+    /// Returns false if the copy in an entry of an index shows that its document does not match.
+    pub(crate) async fn may_match(
+        &mut self,
+        shard: &Execution<'_>,
+        index: Option<&Arc<Index>>,
+        found: &Found,
+    ) -> Result<bool> {
+        let stages = self.stages.as_deref_mut().filter(|_| self.copies_left != Some(0));
+        let Some((stages, index)) = stages.zip(index) else { return Ok(true) };
+        let Some(copy) = found.copy().and_then(|it| it.document) else { return Ok(true) };
+        // Any other error is left to the document itself.
+        let job = |stages: &mut ShardPipeline, (copy, index): &(Document, Arc<Index>)| match stages
+            .may_accept(copy, index)
+        {
+            Err(error) if !error.is_deferred() => Ok(true),
+            verdict => verdict,
+        };
+        let may_match = shard.evaluator.apply(stages, &(copy, Arc::clone(index)), job).await?;
+        self.copies_left = self.copies_left.filter(|_| may_match).map(|left| left - 1);
+        Ok(may_match)
     }
 
     /// Evaluates the next document. Fails only if the page has no match yet.
@@ -81,12 +110,18 @@ impl<'a> PageFilter<'a> {
             result => result?,
         };
         self.before_match = self.before_match.or(is_match.then_some(self.evaluated));
+        self.count(shard);
+        Ok(if is_match { Verdict::Match } else { Verdict::Mismatch })
+    }
+
+    /// Counts a document, or a key that was refused without it.
+    pub(crate) fn count(&mut self, shard: &Execution<'_>) {
         self.evaluated += 1;
-        let was_long = matches!(stages.context().effort(), Effort::Full);
+        let was_long =
+            self.stages.as_ref().is_some_and(|it| matches!(it.context().effort(), Effort::Full));
         if was_long || self.evaluated.is_multiple_of(CLOCK_INTERVAL) {
             self.is_late = shard.rt().mono() >= self.deadline;
         }
-        Ok(if is_match { Verdict::Match } else { Verdict::Mismatch })
     }
 
     /// Whether the page should end after the last document.

@@ -7,28 +7,33 @@ use millpond_query::{
     index::IndexId,
     plan::{Access, IndexFilter},
 };
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// The shapes that a shard remembers. A further one replaces the oldest.
 const SHAPES_MAX: usize = 64;
 const FILTERS_MAX: usize = 16;
 
 /// The plan that won a trial.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Winner {
-    indexes: Vec<Option<IndexId>>,
+    indexes: BTreeSet<Option<IndexId>>,
+    is_sorted: bool,
     /// The keys that it read.
     pub(crate) keys: usize,
 }
 
 impl Winner {
     pub(crate) fn new(access: &Access, keys: usize) -> Self {
-        Self { indexes: access.legs.iter().map(|leg| leg.index).collect(), keys }
+        Self {
+            indexes: access.legs.iter().map(|leg| leg.index).collect(),
+            is_sorted: access.is_sorted,
+            keys,
+        }
     }
 
-    /// Whether `access` reads the same indexes.
+    /// Whether `access` reads the same indexes, for the same purpose.
     pub(crate) fn is(&self, access: &Access) -> bool {
-        access.legs.iter().map(|leg| leg.index).eq(self.indexes.iter().copied())
+        *self == Self::new(access, self.keys)
     }
 }
 

@@ -4,7 +4,7 @@
 //! finishes. The winner is cached for queries of the same shape, and stays while it finishes within
 //! a multiple of what it first took.
 
-use crate::{execution::Execution, failure::Result, plan_cache::Winner, reader::Reader};
+use crate::{execution::Execution, failure::Result, legs::Legs, plan_cache::Winner};
 use millpond_bson::Document;
 use millpond_query::{
     index::ArrayFields,
@@ -12,6 +12,7 @@ use millpond_query::{
 };
 use millpond_resources::evaluator::{Movable, Parsed};
 use millpond_shard::{CommitTime, indexes::Phase, planning::Selection};
+use std::collections::BTreeSet;
 
 /// The keys that each candidate may read in the rounds of a trial.
 const BUDGETS: [usize; 3] = [128, 1024, 8192];
@@ -57,7 +58,8 @@ impl Planner<'_> {
         let described = candidates.iter().filter(|_| self.explains);
         let plans = described.map(|access| access.describe(&indexes)).collect();
         let (access, set) = (candidates.swap_remove(0), shard.indexes().await?);
-        for (_, tree) in access.legs.iter().filter_map(|leg| set.get(leg.index?)) {
+        let used = BTreeSet::from_iter(access.legs.iter().filter_map(|leg| leg.index));
+        for (_, tree) in used.into_iter().filter_map(|id| set.get(id)) {
             tree.count_accesses(u64::from(!self.explains), shard.host.now_ms());
         }
         Ok(Choice { access, plans })
@@ -109,11 +111,12 @@ impl Planner<'_> {
     ) -> Result<usize> {
         let (cache, shape) = (&self.shard.replica.indexes().trees.plans, it.query().shape());
         let cached = cache.borrow().get(shape).filter(|_| !self.explains);
-        if let Some(cached) = cached
-            && let Some(at) = candidates.iter().position(|access| cached.is(access))
-            && self.try_out(it, &candidates[at], REPLAN_FACTOR * (cached.keys + 1)).await?.is_some()
-        {
-            return Ok(at);
+        for (at, access) in candidates.iter().enumerate() {
+            if let Some(cached) = cached.as_ref().filter(|cached| cached.is(access))
+                && self.try_out(it, access, REPLAN_FACTOR * (cached.keys + 1)).await?.is_some()
+            {
+                return Ok(at);
+            }
         }
         let has_sort = it.query().sort.is_some();
         for budget in BUDGETS {
@@ -145,28 +148,31 @@ impl Planner<'_> {
         let shard = self.shard;
         let can_stop = access.is_sorted || it.query().sort.is_none();
         let mut wanted = self.limit.filter(|limit| can_stop && *limit <= budget as u64);
-        let (time, mut keys) = (self.time.unwrap_or(shard.replica.storage().state().time), 0);
-        for leg in &access.legs {
-            if leg.ranges.len() > budget {
-                return Ok(None);
+        if access.legs.iter().any(|leg| leg.ranges.len() > budget) {
+            return Ok(None);
+        }
+        let time = self.time.unwrap_or(shard.replica.storage().state().time);
+        let skips_repeats = access.legs.iter().any(|leg| leg.seeks.distinct_fields > 0);
+        let rows = wanted.map_or(budget, |wanted| wanted as usize);
+        let (mut legs, mut large) = (Legs::open(shard, access.clone(), time, rows).await?, 0);
+        while let Some(mut found) = legs.next().await? {
+            if !found.is_excluded && (wanted.is_some() || skips_repeats) {
+                let version = match access.covers_filter.then(|| found.copy()).flatten() {
+                    Some(copy) => copy,
+                    None => legs.reader().fetch(&mut found).await?,
+                };
+                let (document, _memory) = shard.examine(&version).await?;
+                if shard.evaluator.apply(it, &document, matches).await? {
+                    legs.reader().note_match(&found);
+                    wanted = wanted.map(|wanted| wanted.saturating_sub(1));
+                }
+                large += version.bytes / BYTES_PER_KEY;
             }
-            let rows = wanted.map_or(budget, |wanted| wanted as usize);
-            let mut reader = Reader::open(shard, leg.clone(), access.direction, time, rows).await?;
-            while let Some(mut found) = reader.next().await? {
-                keys += 1;
-                if let Some(wanted) = &mut wanted {
-                    let version = reader.fetch(&mut found).await?;
-                    let (document, _memory) = shard.examine(&version).await?;
-                    let is_match = shard.evaluator.apply(it, &document, matches).await?;
-                    keys += version.bytes / BYTES_PER_KEY;
-                    *wanted = wanted.saturating_sub(u64::from(is_match));
-                }
-                if keys > budget || wanted == Some(0) {
-                    return Ok((keys <= budget).then_some(keys));
-                }
+            if legs.keys as usize + large > budget || wanted == Some(0) {
+                break;
             }
         }
-        Ok(Some(keys))
+        Ok(Some(legs.keys as usize + large).filter(|keys| *keys <= budget))
     }
 }
 

@@ -7,16 +7,20 @@
 use crate::{
     capped,
     execution::Execution,
-    failure::{Result, of_partition},
+    failure::{Result, of_partition, unavailable},
     isolation::{self, Scope},
+    legs::Legs,
     nearest,
     page_filter::{PageFilter, Verdict},
     planner::{Choice, Planner},
-    reader::Reader,
+    sample,
 };
 use bytes::Bytes;
-use millpond_bson::key::Direction;
-use millpond_query::{Code, Error, KeyRange, pipeline::ShardPipeline, plan::Leg};
+use millpond_query::{
+    Code, Error,
+    pipeline::ShardPipeline,
+    plan::{Access, Leg},
+};
 use millpond_resources::evaluator::Movable;
 use millpond_runtime::Rt;
 use millpond_shard::{
@@ -42,6 +46,14 @@ pub(crate) async fn plan(shard: &Execution<'_>, request: PlanRequest) -> Result<
         let Choice { access, plans } = Box::pin(nearest::plan(shard, &request, spec, time)).await?;
         return Ok(Response::Planned(Planned { access, time, plans }));
     }
+    let is_present =
+        !matches!(request.concern, ReadConcern::At(_)) && shard.membership.get().is_none();
+    if let Some(size) = request.sample.filter(|_| is_present && request.hints == <_>::default())
+        && let Some(Choice { access, plans }) =
+            Box::pin(sample::plan(shard, size, time, request.explains)).await?
+    {
+        return Ok(Response::Planned(Planned { access, time, plans }));
+    }
     let search_indexes = shard.search_indexes().await?;
     let (limit, explains) = (request.limit, request.explains);
     let is_snapshot = matches!(request.concern, ReadConcern::At(_));
@@ -56,7 +68,7 @@ pub(crate) async fn plan(shard: &Execution<'_>, request: PlanRequest) -> Result<
 /// caller that keeps only some must copy them.
 pub(crate) async fn scan(
     shard: &Execution<'_>,
-    mut scan: Scan,
+    scan: Scan,
     stages: Option<&mut Movable<ShardPipeline>>,
 ) -> Result<Scanned> {
     let scope = (scan.index.is_none() && scan.order == Order::Keys).then_some(&scan.ranges[..]);
@@ -66,40 +78,52 @@ pub(crate) async fn scan(
         let _snapshot = storage.pin(time)?;
         return Box::pin(capped::scan(shard, &scan, stages, time)).await;
     }
+    let leg = Leg { seeks: scan.seeks, ..Leg::new(scan.index, scan.ranges) };
+    let single = || Access { legs: vec![leg], direction: scan.direction, ..Access::default() };
+    let mut access = scan.merge.map_or_else(single, |merge| *merge);
     if let Some(key) = &scan.resume_after {
-        skip_through(&mut scan.ranges, key, scan.direction);
+        access.skip_through(key).ok_or_else(|| unavailable("the position of a scan is invalid"))?;
     }
     let documents_max = scan.documents_max.max(1) as usize;
     let bytes_max = (scan.bytes_max as usize).clamp(1, PAGE_BYTES_MAX);
     // One more row shows whether the scan is finished.
-    let leg = Leg { index: scan.index, ranges: scan.ranges };
-    let mut reader = Reader::open(shard, leg, scan.direction, time, documents_max + 1).await?;
+    let mut legs = Legs::open(shard, access, time, documents_max + 1).await?;
     let (mut page, mut bytes, mut examined_bytes) = (Scanned { time, ..Scanned::default() }, 0, 0);
     let mut filter = PageFilter::new(shard, stages, scan.documents_max);
-    let skips_rows = !filter.is_empty() || !reader.returns_whole_pages();
+    let skips_rows = !filter.is_empty() || !legs.reader().returns_whole_pages();
     let mut previous_key = Bytes::new();
-    while let Some(mut found) = reader.next().await? {
-        let copy = scan.is_covered.then(|| found.copy()).flatten();
-        let is_fetched = copy.is_none();
-        let entry = match copy {
-            Some(copy) => copy,
-            None => reader.fetch(&mut found).await?,
-        };
-        let (document, _memory) = shard.examine(&entry).await?;
-        let verdict = filter.apply(shard, &document).await?;
-        if verdict == Verdict::Postponed {
-            page.resume_after = Some(Bytes::copy_from_slice(&previous_key));
-            break;
-        }
-        page.keys += u64::from(scan.index.is_some());
-        page.examined += u64::from(is_fetched);
-        examined_bytes += entry.bytes;
-        if verdict == Verdict::Match {
-            bytes += entry.bytes;
-            // Rare matches would each keep a page of the store in memory. The first may, which
-            // saves a point read the copy.
-            let needs_copy = skips_rows && entry.document.is_some() && !page.documents.is_empty();
-            page.documents.push(if needs_copy { shard.copy(&document) } else { document });
+    while let Some(mut found) = legs.next().await? {
+        page.keys = if scan.index.is_some() { legs.keys } else { 0 };
+        let (reader, may_copy) =
+            (legs.reader(), scan.is_covered || page.documents.len() < scan.dropped as usize);
+        let copy = may_copy.then(|| found.copy()).flatten();
+        if !found.is_excluded
+            && (may_copy || filter.may_match(shard, reader.index(), &found).await?)
+        {
+            let is_fetched = copy.is_none();
+            let entry = match copy {
+                Some(copy) => copy,
+                None => reader.fetch(&mut found).await?,
+            };
+            let (document, _memory) = shard.examine(&entry).await?;
+            let verdict = filter.apply(shard, &document).await?;
+            if verdict == Verdict::Postponed {
+                page.resume_after = Some(Bytes::copy_from_slice(&previous_key));
+                break;
+            }
+            page.examined += u64::from(is_fetched);
+            examined_bytes += entry.bytes;
+            if verdict == Verdict::Match {
+                reader.note_match(&found);
+                bytes += entry.bytes;
+                // Rare matches would each keep a page of the store in memory. The first may, which
+                // saves a point read the copy.
+                let needs_copy =
+                    skips_rows && entry.document.is_some() && !page.documents.is_empty();
+                page.documents.push(if needs_copy { shard.copy(&document) } else { document });
+            }
+        } else {
+            filter.count(shard);
         }
         let is_full = page.documents.len() >= documents_max || bytes >= bytes_max;
         if is_full
@@ -107,12 +131,12 @@ pub(crate) async fn scan(
             || page.examined.max(page.keys) >= EXAMINED_MAX
             || examined_bytes >= EXAMINED_BYTES_MAX
         {
-            page.resume_after = (!reader.is_finished()).then(|| Bytes::copy_from_slice(&found.key));
+            page.resume_after = (!legs.is_finished()).then(|| Bytes::copy_from_slice(&found.key));
             break;
         }
         previous_key = found.key;
     }
-    page.resume_after = page.resume_after.or(reader.stopped_at);
+    page.resume_after = page.resume_after.or(legs.reader().stopped_at.take());
     Ok(page)
 }
 
@@ -124,19 +148,6 @@ pub(crate) async fn stats(shard: &Execution<'_>, concern: ReadConcern) -> Result
     }
     let time = read_time(shard, concern, None).await?;
     Ok(Response::Stats(shard.replica.storage().state().totals, time))
-}
-
-/// Removes `key`, and the keys that a scan meets before it, from `ranges`.
-fn skip_through(ranges: &mut Vec<KeyRange>, key: &[u8], direction: Direction) {
-    ranges.retain_mut(|range| {
-        match direction {
-            Direction::Ascending if range.contains(key) => range.start = [key, &[0]].concat(),
-            Direction::Descending if range.contains(key) => range.end = key.to_vec(),
-            Direction::Ascending => return key < &range.start[..],
-            Direction::Descending => return &range.end[..] <= key,
-        }
-        true
-    });
 }
 
 /// Waits until the store satisfies a read concern, and returns the time to read at.

@@ -14,10 +14,15 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_bson::{Document, key::Direction};
-use millpond_query::{Code, Error, plan::Leg};
+use millpond_query::{
+    Code, Error,
+    index::Index,
+    plan::{Leg, Seeks},
+};
 use millpond_runtime::{Offset, Rt};
 use millpond_shard::{CommitTime, entry::Entry};
 use millpond_store::Snapshot;
+use std::sync::Arc;
 
 /// Bounds the work of one request for an earlier time, after which many documents were inserted.
 const SKIPPED_MAX: u32 = 100_000;
@@ -32,6 +37,8 @@ pub(crate) struct Found {
     version: Option<Entry>,
     /// The value of an index entry.
     pub(crate) value: Bytes,
+    /// Whether the key itself shows that it is not that of a match.
+    pub(crate) is_excluded: bool,
 }
 
 impl Found {
@@ -52,7 +59,8 @@ pub(crate) struct Reader<'a> {
     shard: &'a Execution<'a>,
     cursor: Cursor<'a>,
     documents: Snapshot,
-    index: Option<Snapshot>,
+    index: Option<(Arc<Index>, Snapshot)>,
+    seeks: Seeks,
     direction: Direction,
     /// The keys whose versions are not the stored ones, each with its document's; the next is the last.
     overlay: Vec<(Bytes, Bytes)>,
@@ -89,6 +97,7 @@ impl<'a> Reader<'a> {
             cursor,
             documents,
             index: None,
+            seeks: leg.seeks,
             direction,
             overlay,
             replaced,
@@ -97,14 +106,33 @@ impl<'a> Reader<'a> {
             stopped_at: None,
         };
         let Some(id) = leg.index else { return Ok(this) };
-        let Some(tree) = Box::pin(shard.built_tree(id)).await? else {
+        let tree = Box::pin(shard.built_tree(id)).await?;
+        let index = shard.indexes().await?.get(id).map(|(it, _)| Arc::clone(&it.index));
+        let Some((tree, index)) = tree.zip(index) else {
             return Err(Error::new(Code::QUERY_PLAN_KILLED, "the query's index was dropped").into());
         };
         if tree.state().built_at > Some(time) {
             return Err(unavailable("its leader has built the index after the time of the read"));
         }
-        let index = Some(storage.pin_index(tree.incarnation, time)?);
+        let index = Some((index, storage.pin_index(tree.incarnation, time)?));
         Ok(Self { cursor: this.cursor.in_index(tree.incarnation), index, ..this })
+    }
+
+    /// Returns the index that it reads.
+    pub(crate) fn index(&self) -> Option<&Arc<Index>> {
+        self.index.as_ref().map(|(index, _)| index)
+    }
+
+    /// Makes it hold its part of the memory that one reader would.
+    pub(crate) fn share_among(&mut self, readers: usize) {
+        self.cursor.share_among(readers);
+    }
+
+    /// Skips the keys that do not matter after this match.
+    pub(crate) fn note_match(&mut self, found: &Found) {
+        if let Some(boundary) = self.seeks.after_match(&found.key, self.direction) {
+            self.cursor.seek(&boundary);
+        }
     }
 
     /// Whether it is known, without a read, that no key remains.
@@ -143,7 +171,13 @@ impl<'a> Reader<'a> {
             };
             self.ahead.take_if(|stored| stored.key == key);
             if self.replaced.as_ref().is_none_or(|replaced| replaced.record(&id).is_some()) {
-                return Ok(Some(Found { key, id, version: None, value: Bytes::new() }));
+                return Ok(Some(Found {
+                    key,
+                    id,
+                    version: None,
+                    value: Bytes::new(),
+                    is_excluded: false,
+                }));
             }
             self.skipped += 1;
             if self.skipped >= SKIPPED_MAX {
@@ -157,8 +191,10 @@ impl<'a> Reader<'a> {
     async fn next_stored(&mut self) -> Result<Option<Found>> {
         let rt = self.shard.rt();
         Ok(if self.index.is_some() {
-            let next = self.cursor.next_entry(rt).await?;
-            next.map(|(key, entry)| Found { key, id: entry.id, version: None, value: entry.value })
+            let Some((key, entry)) = self.cursor.next_entry(rt).await? else { return Ok(None) };
+            let boundary = self.seeks.after_mismatch(&key, self.direction);
+            let is_excluded = boundary.inspect(|it| self.cursor.seek(it)).is_some();
+            Some(Found { key, id: entry.id, version: None, value: entry.value, is_excluded })
         } else {
             let next = self.cursor.next(rt).await?;
             next.map(|(id, entry)| Found {
@@ -166,6 +202,7 @@ impl<'a> Reader<'a> {
                 id,
                 version: Some(entry),
                 value: Bytes::new(),
+                is_excluded: false,
             })
         })
     }

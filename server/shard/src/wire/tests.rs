@@ -97,6 +97,9 @@ fn requests_round_trip() {
     let scan = Scan {
         index: Some(IndexId(4)),
         is_covered: true,
+        seeks: <_>::default(),
+        merge: None,
+        dropped: 0,
         ranges: vec![KeyRange::all()],
         direction: Direction::Descending,
         resume_after: Some(Bytes::from_static(b"key")),

@@ -7,7 +7,7 @@ use millpond_bson::{Document, DocumentRef, Value, ValueRef, doc};
 use crate::{
     Context, Filter, Result,
     dependencies::Uses,
-    filter::Node,
+    filter::{Comparison, Node},
     pipeline::{
         logical::{LogicalPlan, LogicalStage},
         stage::Stage,
@@ -62,6 +62,60 @@ pub(super) fn early_filters(plan: &mut LogicalPlan, context: &Context) -> Result
     Ok(moves_left < CONDITIONS_MAX)
 }
 
+/// Repeats the conditions on a field that a stage has only copied from another, or has grouped by,
+/// before that stage and under the other name.
+pub(super) fn filters_past_renames(plan: &mut LogicalPlan, context: &Context) -> Result<bool> {
+    let (mut index, mut added) = (plan.stages.len(), 0);
+    while index > 1 && added < CONDITIONS_MAX {
+        index -= 1;
+        let (source, filter) = (&plan.stages[index - 1], &plan.stages[index]);
+        if filter.as_filter().is_none() || bytes_of(filter) > BYTES_MAX {
+            continue;
+        }
+        let mut conjuncts = Vec::new();
+        add_conjuncts(filter.argument.as_document().unwrap_or_default(), &mut conjuncts);
+        let renamed =
+            conjuncts.iter().take(CONDITIONS_MAX).filter_map(|it| before_rename(it, source));
+        let renamed = Vec::from_iter(renamed);
+        if !renamed.is_empty() {
+            added += renamed.len();
+            plan.stages.insert(index - 1, LogicalStage::filter(&doc! {"$and": renamed}, context)?);
+        }
+    }
+    if added > 0 {
+        early_filters(plan, context)?;
+    }
+    Ok(added > 0)
+}
+
+/// Returns what a condition on one field of the results of `stage` requires of its input.
+fn before_rename(condition: &Document, stage: &LogicalStage) -> Option<Document> {
+    let (path, test) = condition.first()?;
+    let (name, rest) =
+        path.as_str()?.split_at(path.iter().position(|it| *it == b'.').unwrap_or(path.len()));
+    let is_kept = match stage.name.as_str()? {
+        "$project" | "$set" | "$addFields" => true,
+        // A group has values that compare as equal, and takes a missing one for null.
+        "$group" => name == "_id" && rest.is_empty() && only_compares(test),
+        _ => false,
+    };
+    let old =
+        stage.argument.as_document().filter(|_| is_kept)?.get(name)?.as_str()?.strip_prefix('$')?;
+    (!old.contains(['.', '$'])).then(|| doc! {(format!("{old}{rest}")): test})
+}
+
+/// Returns whether the test of a field only compares it with plain values other than null.
+fn only_compares(test: ValueRef<'_>) -> bool {
+    let is_plain = |value: ValueRef<'_>| !value.is_nullish() && compares_alike(&value.to_value());
+    let Some(operators) = test.as_document() else { return is_plain(test) };
+    !operators.is_empty()
+        && operators.iter().all(|(name, operand)| match name.as_bytes() {
+            b"$eq" | b"$gt" | b"$gte" | b"$lt" | b"$lte" => is_plain(operand),
+            b"$in" => operand.as_array().is_some_and(|all| all.iter().all(is_plain)),
+            _ => false,
+        })
+}
+
 /// Moves any `$match` ahead of the sorts that it follows, also one that can fail.
 pub(super) fn filters_before_sorts(plan: &mut LogicalPlan, _: &Context) -> Result<bool> {
     let (mut first_sort, mut has_changed) = (0, false);
@@ -82,14 +136,14 @@ pub(super) fn filters_before_sorts(plan: &mut LogicalPlan, _: &Context) -> Resul
 pub(super) fn implied_conditions(plan: &mut LogicalPlan, context: &Context) -> Result<bool> {
     let first = plan.stages.first_mut().filter(|first| bytes_of(first) <= BYTES_MAX);
     let Some(first) = first else { return Ok(false) };
-    let conditions = first.as_filter().map_or(&[][..], |filter| filter.root().conjuncts());
-    let equalities = conditions.iter().flat_map(|condition| match condition {
-        Node::Expr(expression) => expression.equalities(),
-        _ => Vec::new(),
+    let conditions = first.as_filter().map(|filter| filter.root().conditions()).unwrap_or_default();
+    let equalities = conditions.iter().filter_map(|condition| match condition {
+        Node::Bound(path, Comparison::Eq, value) => Some((path.parts(), value)),
+        _ => None,
     });
     let mut implied = Vec::new();
     for (path, value) in equalities.take(CONDITIONS_MAX) {
-        let mut fixed = conditions.iter().filter_map(Node::as_equality);
+        let mut fixed = conditions.iter().copied().filter_map(Node::as_equality);
         if compares_alike(value) && !fixed.any(|(other, _)| other.parts() == path) {
             implied
                 .push(LogicalStage::filter(&doc! {(path.join(&b'.')): {"$eq": value}}, context)?);

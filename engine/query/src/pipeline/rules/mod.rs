@@ -23,14 +23,17 @@ use super::{
 use crate::{Context, Result};
 
 /// All rules, in the order in which they run.
-const RULES: [Rule; 12] = [
+const RULES: [Rule; 15] = [
     Rule("early_filters", Action::Text(filters::early_filters)),
+    Rule("filters_past_renames", Action::Text(filters::filters_past_renames)),
     Rule("filters_before_sorts", Action::Text(filters::filters_before_sorts)),
     Rule("implied_conditions", Action::Text(filters::implied_conditions)),
+    Rule("late_joins", Action::Text(operators::late_joins)),
     Rule("unwind_in_join", Action::Operators(operators::unwind_in_join)),
     Rule("limit_sorts", Action::Operators(operators::limit_sorts)),
     Rule("scan_filter", Action::Scan(scan::scan_filter)),
     Rule("scan_order", Action::Scan(scan::scan_order)),
+    Rule("scan_distinct", Action::Scan(scan::scan_distinct)),
     Rule("scan_fields", Action::Scan(scan::scan_fields)),
     Rule("sort_by_scan", Action::Placement(placement::sort_by_scan)),
     Rule("groups_at_shards", Action::Placement(placement::groups_at_shards)),

@@ -1,10 +1,12 @@
 //! Rules that fill in the [`ScanPlan`](crate::pipeline::ScanPlan). The stages stay as they are.
 
+use millpond_bson::ValueRef;
+
 use crate::{
-    Context, Fields, Result,
+    Context, Fields, Path, Result,
     pipeline::{
-        logical::{self, IdSelection, LogicalPlan},
-        stage,
+        logical::{self, IdSelection, LogicalPlan, LogicalStage},
+        stage::{self, Stage},
     },
 };
 
@@ -18,14 +20,57 @@ pub(super) fn scan_filter(plan: &mut LogicalPlan, context: &Context) -> Result<b
     Ok(true)
 }
 
-/// Offers the indexes a sort that only filters precede, and the number of matches that are needed.
+/// Offers the indexes a sort that only filters precede, and how many and which matches are needed.
 pub(super) fn scan_order(plan: &mut LogicalPlan, _: &Context) -> Result<bool> {
     let rest = &plan.stages[logical::leading_filters(&plan.stages)..];
     (plan.scan.sort, plan.scan.limit) = match logical::leading_sort(rest) {
         Some((sort, limit)) => (Some(sort.clone()), limit),
         None => (None, stage::demand(logical::operators(rest))),
     };
-    Ok(plan.scan.sort.is_some() || plan.scan.limit.is_some())
+    if let Some([Stage::Skip(count), ..]) =
+        after_scan(plan).and_then(|it| Some(&it.first()?.operators[..]))
+    {
+        plan.scan.skip = *count;
+    }
+    let first = plan.stages.first().filter(|stage| stage.name == "$sample");
+    plan.scan.sample =
+        first.and_then(|it| it.argument.as_document()?.get("size")?.as_i64()?.try_into().ok());
+    Ok(plan.scan.sort.is_some()
+        || plan.scan.limit.is_some()
+        || plan.scan.skip > 0
+        || plan.scan.sample.is_some())
+}
+
+/// Returns the stages after the filter and the sort of the scan, unless the scan lacks one of those.
+fn after_scan(plan: &LogicalPlan) -> Option<&[LogicalStage]> {
+    let filters = logical::leading_filters(&plan.stages);
+    let conditions = plan.stages[..filters]
+        .iter()
+        .filter_map(LogicalStage::as_filter)
+        .filter(|it| !it.is_empty());
+    (conditions.count() == usize::from(!plan.scan.filter.is_empty())).then_some(())?;
+    let rest = &plan.stages[filters..];
+    match rest.first() {
+        Some(sort) if plan.scan.sort.is_some() => sort.as_sort().map(|_| &rest[1..]),
+        _ => Some(rest),
+    }
+}
+
+/// Lets an index skip the repetitions of a value: for `distinct`, and for a group by one field that
+/// takes nothing else, or only from its first document by a sort.
+pub(super) fn scan_distinct(plan: &mut LogicalPlan, _: &Context) -> Result<bool> {
+    let key_of = |group: &LogicalStage| {
+        let spec = group.argument.as_document().filter(|_| group.name == "$group")?;
+        let is_first =
+            |call: ValueRef<'_>| call.as_document().is_some_and(|it| it.contains_key("$first"));
+        let mut others = spec.iter().filter(|(name, _)| *name != "_id");
+        others.all(|(_, call)| plan.scan.sort.is_some() && is_first(call)).then_some(())?;
+        Path::parse(spec.get("_id")?.as_str()?.strip_prefix('$').filter(|it| !it.starts_with('$'))?)
+            .ok()
+    };
+    plan.scan.distinct =
+        after_scan(plan).and_then(|rest| rest.first().map_or(plan.result_values.clone(), key_of));
+    Ok(plan.scan.distinct.is_some())
 }
 
 /// Lists the fields that the query reads, so that an index which has them can replace the documents.

@@ -68,6 +68,19 @@ impl Planned {
         if let Some(sort) = scan.sort.as_ref().filter(|_| !self.is_natural()) {
             found.sort_by_cached_key(|document| sort.key(document, context).expect("it has a key"));
         }
+        if let Some(path) =
+            scan.distinct.as_ref().filter(|_| scan.sort.is_none() || !self.is_natural())
+        {
+            let (filter, mut seen) = (crate::Filter::parse(&scan.filter, context)?, Vec::new());
+            found.retain(|document| {
+                let Ok(true) = filter.matches(document, context) else { return true };
+                let value = key::encode(document.get(path.top()).unwrap_or_default());
+                !seen.contains(&value) && {
+                    seen.push(value);
+                    true
+                }
+            });
+        }
         let Some(names) = scan.fields.names() else { return Ok(found) };
         let covered = |document: &Document| {
             let is_read = |name: &[u8]| name == b"_id" || names.iter().any(|it| it == name);
@@ -212,6 +225,7 @@ const STAGES: &str = r#"[
     {"$group": {"_id": {}, "a": {"$min": "$a"}, "c": {"$max": "$c"}, "b": {"$addToSet": "$b"}}},
     {"$group": {"_id": "$b", "a": {"$first": "$a"}, "c": {"$push": "$c"}}},
     {"$group": {"_id": null, "a": {"$top": {"sortBy": {"c": 1}, "output": "$a"}}}},
+    {"$group": {"_id": "$a"}}, {"$group": {"_id": "$c", "a": {"$first": "$a"}}}, {"$set": {"a": "$b"}},
     {"$bucket": {"groupBy": "$a", "boundaries": [0, 1, 2], "default": -1}},
     {"$setWindowFields": {"sortBy": {"_id": -1}, "output": {"n": {"$documentNumber": {}}}}}]"#;
 
