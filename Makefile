@@ -105,7 +105,7 @@ bank-sim: setup-build ## Simulate transactions on documents and events [SEEDS=50
 	SEEDS=$(or $(SEEDS),500) $(SIMULATE_NODES) transactions:: --skip regions:: --skip backups::
 
 backup-sim: setup-build ## Simulate backups, and restores to random times [SEEDS=500 FIRST=0, or SEED=]
-	SEEDS=$(or $(SEEDS),500) $(SIMULATE_NODES) restore_to_a_random_time
+	SEEDS=$(or $(SEEDS),500) PARTITIONS=10000 $(SIMULATE_NODES) backups::
 
 region-sim: setup-build ## Simulate replication between regions [SEEDS=500 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),500) $(SIMULATE_NODES) regions::

@@ -159,6 +159,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
         "millpond-backup",
         &[
             "millpond-batch",
+            "millpond-bson",
             "millpond-coordinator",
             "millpond-log",
             "millpond-metadata",
@@ -308,7 +309,16 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("rand", &["millpond-bench", "millpond-client", "millpond-runtime"]),
     // `ring` provides `SystemRandom`: secrets must not be derived from a seed. Code on the cores
     // uses only `tokio::sync`, which needs no runtime; clippy.toml forbids the rest.
-    ("ring", &["millpond", "millpond-client", "millpond-console", "millpond-metadata"]),
+    (
+        "ring",
+        &[
+            "millpond",
+            "millpond-client",
+            "millpond-console",
+            "millpond-metadata",
+            "millpond-repository",
+        ],
+    ),
     (
         "tokio",
         &[

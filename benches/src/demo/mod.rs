@@ -155,14 +155,15 @@ async fn demonstrate(args: &DemoArgs, common: &Common) -> Result<Report> {
     cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
     progress.print("Reading everything back and comparing it with the input");
     let mut report =
-        read_back(&source, &flights, &loaded, args.partitions as u32, &progress).await?;
+        read_back(&source, &flights, &loaded, (args.partitions as u32, false), &progress).await?;
     cluster.check_nodes().await?;
     let restored =
         backup::restore_elsewhere((cluster, &loaded.patient), &spec, scratch.path(), &progress);
     let (mut cluster, client, done) = restored.await.context("backing up and restoring")?;
     let orders = loaded.orders.at(cluster.addresses());
     let loaded = Loaded { client: client.clone(), patient: client, orders, ..loaded };
-    let again = read_back(&source, &flights, &loaded, args.partitions as u32, &progress).await?;
+    let again =
+        read_back(&source, &flights, &loaded, (args.partitions as u32, true), &progress).await?;
     report.add_restore(done, again);
     cluster.check_nodes().await?;
     drop(loaded);
@@ -264,7 +265,7 @@ async fn read_back(
     source: &Source,
     flights: &[Flight],
     loaded: &Loaded,
-    partitions: u32,
+    (partitions, is_repeated): (u32, bool),
     progress: &Progress,
 ) -> Result<Report> {
     let acks: Vec<check::Ack> = loaded.traces.iter().map(|trace| trace.ack).collect();
@@ -272,7 +273,7 @@ async fn read_back(
     // The projections finish first, so that they do not slow the replays down.
     let verdicts = [
         loaded.booked.check(&loaded.patient).await.context("checking the transactions")?,
-        statistics::check(&loaded.patient, TOPIC, flights)
+        statistics::check(&loaded.patient, TOPIC, flights, is_repeated)
             .await
             .context("checking the projections")?,
     ];

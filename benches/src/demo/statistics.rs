@@ -65,8 +65,14 @@ fn recompute(flights: &[Fields], key: fn(&Fields) -> String, has_delays: bool) -
     all.into_iter().map(|(key, totals)| Totals { key, ..totals }).collect()
 }
 
-/// Checks both projections. Then replays the topic into version 2 of one, swaps, and checks that.
-pub(super) async fn check(client: &Client, topic: &str, flights: &[Flight]) -> Result<Verdict> {
+/// Checks both projections. Then replays the topic into a new version of one, swaps, and checks
+/// that. `is_repeated` if this has been done before.
+pub(super) async fn check(
+    client: &Client,
+    topic: &str,
+    flights: &[Flight],
+    is_repeated: bool,
+) -> Result<Verdict> {
     let parsed = flights.iter().map(|flight| serde_json::from_str(&flight.line));
     let flights: Vec<Fields> = parsed.collect::<Result<_, _>>().context("parsing the flights")?;
     let carriers = read_after(client, "wait", "carriers").await?;
@@ -90,7 +96,7 @@ pub(super) async fn check(client: &Client, topic: &str, flights: &[Flight]) -> R
         checks: vec![
             (
                 "stats.carriers equals a recomputation",
-                carriers == recompute(&flights, carrier, false),
+                carriers == recompute(&flights, carrier, is_repeated),
             ),
             ("stats.routes equals a recomputation", routes == recompute(&flights, route, false)),
             ("after the swap, so does version 2", second == recompute(&flights, carrier, true)),

@@ -38,7 +38,7 @@ const CHECKPOINT_CUTS: u64 = 120;
 /// How long an object stays after the last cut that needed it, for readers of that cut.
 const GRACE_NS: Nanos = 600_000_000_000;
 
-/// While uploads fail, a cut is written only if so much time expires with it.
+/// While uploads fail, a cut is written only for an expiry that is overdue by so much.
 const EXPIRY_STEP_MS: i64 = 600_000;
 
 /// A repository and its state.
@@ -149,7 +149,8 @@ impl<'a> Cutter<'a> {
         let (has_failed, now_ms) =
             (uploads.problem.is_some() && !made_progress, core.clock.expiry_ms());
         // A full repository gets room when old times expire.
-        if has_failed && draft.first_ms(now_ms) - manifest.first_ms < EXPIRY_STEP_MS {
+        let is_overdue = now_ms > Some(manifest.first_ms + self.settings.keep_ms + EXPIRY_STEP_MS);
+        if has_failed && !(is_overdue && draft.first_ms(now_ms) > manifest.first_ms) {
             self.loaded.replace(Some(Loaded { repository, manifest }));
             return Ok(Outcome { problem: uploads.problem, is_behind: false, has_failed });
         }

@@ -115,14 +115,13 @@ async fn upload(
     Ok(packer.uploaded)
 }
 
-/// Returns the arrivals of each log, by ascending offset.
-fn arrivals(core: &Core) -> BTreeMap<GroupId, Vec<Arrival>> {
-    let mut all = BTreeMap::<_, Vec<Arrival>>::new();
+/// The times of arrival, by the log, the offset and the leader's epoch of a batch.
+type Arrivals = BTreeMap<(GroupId, u64, i32), i64>;
+
+fn arrivals(core: &Core) -> Arrivals {
+    let mut all = Arrivals::new();
     core.backup.retain_arrivals(|new| {
-        let of_log = all.entry(new.group).or_default();
-        // Another leader has replaced these batches.
-        while of_log.pop_if(|last| last.offset >= new.offset.0).is_some() {}
-        of_log.push(Arrival { offset: new.offset.0, ms: new.ms });
+        all.insert((new.group, new.offset.0, new.epoch), new.ms);
         true
     });
     all
@@ -133,7 +132,7 @@ struct Packer<'a> {
     core: &'a Core,
     cipher: Arc<Cipher>,
     cut: u64,
-    arrivals: BTreeMap<GroupId, Vec<Arrival>>,
+    arrivals: Arrivals,
     /// The first one is under way.
     tasks: VecDeque<Upload>,
     live_until: Nanos,
@@ -230,8 +229,10 @@ impl Packer<'_> {
             (batches, end) = (read.batches, read.next.0.min(mark.end));
             batches.retain(|batch| Header::parse(batch).is_ok_and(|it| it.base_offset < mark.end));
         }
-        let known = self.arrivals.get(&group).map_or(&[][..], Vec::as_slice);
-        let [first, last] = [head.end, end].map(|at| known.partition_point(|it| it.offset < at));
+        let known = batches.iter().filter_map(|batch| {
+            let Header { base_offset: offset, leader_epoch, .. } = Header::parse(batch).ok()?;
+            Some(Arrival { offset, ms: *self.arrivals.get(&(group, offset, leader_epoch))? })
+        });
         let implied = after_ms.take().map(|ms| Arrival { offset: head.end, ms });
         let trim = self.core.backup.trims.borrow().get(&group).copied();
         Read::Block(Block {
@@ -245,7 +246,7 @@ impl Packer<'_> {
             time_ms: mark.time_ms,
             start: mark.start,
             end,
-            arrivals: implied.into_iter().chain(known[first..last].iter().copied()).collect(),
+            arrivals: implied.into_iter().chain(known).collect(),
             batches,
         })
     }

@@ -216,7 +216,8 @@ impl Core {
                 let (group, offset, ms) =
                     (partition.group, pending.result().base_offset, self.cluster_ms());
                 if partition.arrival_ms.replace(ms) != ms {
-                    self.backup.note_arrival(Arrival { group, offset, ms });
+                    let epoch = partition.term().map_or(-1, millpond_log::epoch_of);
+                    self.backup.note_arrival(Arrival { group, offset, epoch, ms });
                 }
             }
         }

@@ -54,6 +54,8 @@ pub struct Partition {
     pub hold: Cell<Hold>,
     /// The time of the last arrival that the backup knows, in milliseconds since 1970.
     pub arrival_ms: Cell<i64>,
+    /// The latest commit time in a marker that this replica has appended, in the same unit.
+    pub marker_ms: Cell<i64>,
     message_bytes_max: Cell<usize>,
     append_time: Cell<bool>,
     /// End offset of the records acknowledged with `acks=1`; may exceed the high watermark.
@@ -79,6 +81,7 @@ impl Partition {
             replica: Cell::new(false),
             hold: Cell::default(),
             arrival_ms: Cell::new(0),
+            marker_ms: Cell::new(0),
             message_bytes_max: Cell::new(0),
             append_time: Cell::new(false),
             acknowledged: Cell::new(Offset(0)),

@@ -47,6 +47,8 @@ pub(crate) struct Inputs {
     pub(crate) quarantined: Vec<Event>,
     /// The number of records.
     pub(crate) count: usize,
+    /// The latest of their commit times, in milliseconds since 1970; 0 if they have none.
+    pub(crate) commit_ms: i64,
     /// The progress after them.
     pub(crate) progress: Progress,
 }
@@ -55,6 +57,9 @@ impl Fetched {
     /// Decodes the records from `progress.next` on.
     pub(crate) fn decode(&self, definition: &Definition, progress: Progress) -> Result<Inputs> {
         let (mut inputs, mut bytes) = (Inputs { progress, ..Inputs::default() }, 0);
+        let headers = self.read.batches.iter().filter_map(|batch| Header::parse(batch).ok());
+        let commit_ms = |it: Header| it.event_ms().or(it.is_control().then_some(it.base_timestamp));
+        inputs.commit_ms = headers.filter_map(commit_ms).max().unwrap_or(0);
         let mut newest = BTreeMap::new();
         let mut end = self.read.next.min(self.end);
         'batches: for batch in self.read.batches.iter().filter(|batch| self.is_committed(batch)) {
@@ -103,6 +108,7 @@ impl Fetched {
     ) -> Result<()> {
         if let Source::Collection(_) = definition.source {
             let change = Change::decode(record).map_err(damaged)?;
+            inputs.commit_ms = inputs.commit_ms.max(change.commit_time().ms());
             let of_document = change.document.as_ref().or(change.deleted_id.as_ref());
             let id =
                 of_document.filter(|_| change.kind.changes_document()).and_then(|it| it.get("_id"));

@@ -23,8 +23,8 @@ use millpond_runtime::{
     rt::{timeout, to_next},
 };
 use millpond_shard::{
-    Action, Image, Modify, Outcome, ReadConcern, SessionId, ShardId, Statement, TransactionId,
-    Write, transaction::Event,
+    Action, CommitTime, Image, Modify, Outcome, ReadConcern, SessionId, ShardId, Statement,
+    TransactionId, Write, time::FUTURE_MS_MAX, transaction::Event,
 };
 use millpond_wire::messages::{CreateTopic, Kind, TopicReply};
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
@@ -183,6 +183,8 @@ impl Worker {
         let workers = Rc::clone(&self.workers);
         let _turn = workers.turns.acquire().await;
         let mut inputs = self.read(&before, limit).await?;
+        // The marker of a producer's transaction may follow what was read.
+        self.pass(inputs.commit_ms.max(self.partition.marker_ms.get())).await;
         let count = inputs.count;
         let had_memory = self.has_memory();
         let results = self.evaluate(&mut inputs).await;
@@ -214,6 +216,18 @@ impl Worker {
             }
         }
         Ok(after)
+    }
+
+    /// Brings the clock to the commit time of the records that were read, which another clock may
+    /// have given. Otherwise a restore could have their results without them.
+    async fn pass(&self, commit_ms: i64) {
+        let time = CommitTime::from_ms(commit_ms);
+        self.core.observe_cluster_time(time);
+        // A time that is further ahead comes from a wrong clock.
+        if let ahead_ms @ 1..=FUTURE_MS_MAX = time.ms() - self.core.cluster_time().ms() {
+            self.core.rt.sleep(Duration::from_millis(ahead_ms as u64)).await;
+            self.core.observe_cluster_time(time);
+        }
     }
 
     /// Whether most of the core's memory for queries is free.

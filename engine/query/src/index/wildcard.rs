@@ -82,7 +82,7 @@ impl Wildcard {
         document: DocumentRef<'a>,
         path: &mut Vec<&'a [u8]>,
         context: &Context,
-        visit: &mut dyn FnMut(&[u8], Option<ValueRef<'a>>) -> Result<()>,
+        visit: &mut impl FnMut(&[u8], Option<ValueRef<'a>>) -> Result<()>,
     ) -> Result<()> {
         for (name, value) in document {
             path.push(name.as_bytes());

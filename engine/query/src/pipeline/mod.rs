@@ -187,6 +187,13 @@ impl Pipeline {
         stage::demand(self.stages[index..].iter())
     }
 
+    /// Returns whether a leading filter can refuse a document, so that the query may need more than
+    /// its [`input_limit`](Self::input_limit).
+    pub fn has_filter(&self) -> bool {
+        let is_empty = |stage: &&Stage| matches!(stage, Stage::Match(it) if it.is_empty());
+        matches!(self.stages.iter().find(|stage| !is_empty(stage)), Some(Stage::Match(_)))
+    }
+
     /// Limits the memory of all stages together. Beyond it they spill, or fail with 292.
     pub fn set_memory_limit(&mut self, bytes: usize) {
         self.stage_bytes_max = bytes;

@@ -344,7 +344,7 @@ impl<'a> Scanner<'a> {
         };
         let orders = |at: usize, path: &Path| match &index.fields[at] {
             Field { form: Form::Wildcard, .. } => {
-                scan.wildcard_path.as_deref() == Some(path.parts())
+                at < scan.bounded && scan.wildcard_path.as_deref() == Some(path.parts())
             }
             field => {
                 field.form == Form::Value

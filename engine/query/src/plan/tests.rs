@@ -289,6 +289,23 @@ fn every_plan_reads_all_matches_and_keeps_its_promises() {
 }
 
 #[test]
+fn wildcard_field_has_the_order_of_a_path_only_after_equalities() {
+    let index =
+        Index::parse(&doc! {"key": {"c": 1, "o.$**": 1}, "name": "n"}, None).expect("an index");
+    let shard = Shard::new(index, [doc! {"_id": 1, "c": 1, "o": {"a": 1, "x": 2}}].into_iter());
+    let (context, hints) = (Context::default(), Hints::default());
+    let sort = Sort::parse(&doc! {"c": 1, "o.x": 1}).expect("a sort");
+    for (operator, is_sorted) in [("$eq", true), ("$gte", false)] {
+        let filter = Filter::parse(&doc! {"c": {(operator): 1}, "o.x": {"$gte": 0}}, &context)
+            .expect("a filter");
+        assert_eq!(
+            shard.plans(Query::new(&filter, Some(&sort), &hints, &context))[0].is_sorted,
+            is_sorted
+        );
+    }
+}
+
+#[test]
 fn plans_read_only_the_keys_of_their_matches() {
     let cases = [
         (doc! {"a": 1, "b": -1}, doc! {"a": 3, "b": {"$gt": 20, "$lte": 53}}, 4),

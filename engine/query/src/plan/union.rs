@@ -135,13 +135,12 @@ impl Query<'_> {
             }
             let scanner = Scanner::new(available, self.context);
             let scan = scanner.scan(conditions, 0)?;
+            let (index, seeks) = (Some(available.id), scanner.seeks(&scan, None));
+            let is_narrowed = scan.is_complete && (scan.bounded > 0 || !seeks.fields.is_empty());
             let parts = scanner.split(&scan, sort, MERGED_MAX)?;
-            let Some(Parts { direction, fields, parts }) =
-                parts.filter(|_| scan.is_complete && scan.bounded > 0)
-            else {
+            let Some(Parts { direction, fields, parts }) = parts.filter(|_| is_narrowed) else {
                 continue;
             };
-            let (index, seeks) = (Some(available.id), scanner.seeks(&scan, None));
             let leg =
                 |(prefix_bytes, ranges)| Leg { index, ranges, seeks: seeks.clone(), prefix_bytes };
             let access = Access {

@@ -1,6 +1,6 @@
 //! Queues keep their speed: scans skip the dead keys that earlier scans have read.
 //!
-//! `JOBS` sets the number of jobs that pass through each queue.
+//! `QUEUE_JOBS` sets the number of jobs that pass through each queue.
 
 use super::*;
 use crate::{Direction, MEMORY_BYTES_MIN};
@@ -61,7 +61,7 @@ impl Queue {
 
 /// Passes jobs through a queue, and compares the last thousand claims with the first ten.
 fn check_claims(direction: Direction, key_of: fn(u64) -> u64) {
-    let jobs = std::env::var("JOBS").map_or(10_000, |text| text.parse().expect("JOBS is a number"));
+    let jobs = std::env::var("QUEUE_JOBS").map_or(10_000, |text| text.parse().expect("a number"));
     simulate(async move |node| {
         let mut queue = Queue::open(&node, 1 << 20).await?;
         let (mut waiting, mut costs) = (BTreeSet::new(), Vec::new());

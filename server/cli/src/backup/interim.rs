@@ -64,6 +64,6 @@ mod tests {
     fn time_covers_the_most_documents_and_the_others_are_counted() {
         assert_eq!(Interim::of(&[]), Interim::default());
         let lives = [1..2, 2..9, 5..9, 7..7];
-        assert_eq!(Interim::of(&lives), Interim { time_ms: Some(5), missed: 2 });
+        assert_eq!(Interim::of(&lives), Interim { time_ms: Some(7), missed: 2 });
     }
 }

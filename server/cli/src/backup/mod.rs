@@ -61,9 +61,9 @@ nodes read AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from their environment,
 or use the role of their machine.
 
 Examples:
-  millpond backup enable /mnt/backups/prod --key-file backup.key
-  millpond backup enable 's3://backups/prod?region=eu-west-1' --key-file backup.key --keep 30d
-  millpond backup enable 's3://backups/prod?endpoint=http://minio:9000' --key-file backup.key")]
+  millpond backup enable /mnt/backups/prod --key-file prod.key --keep 30d
+  millpond backup enable 's3://backups/prod?region=eu-west-1' --key-file key
+  millpond backup enable 's3://prod?endpoint=http://minio:9000' --key-file key")]
 pub(crate) struct Enable {
     /// The repository: a directory, or s3://BUCKET/PREFIX
     url: String,

@@ -27,7 +27,7 @@ use std::path::PathBuf;
 #[command(after_help = "\
 Examples:
   millpond restore --from /mnt/backups/prod --key-file backup.key
-  millpond restore shop.orders --at 2026-01-31T12:00:00Z --as shop.orders_at_noon
+  millpond restore shop.orders --at 2026-01-31T12:00:00Z --as shop.at_noon
   millpond restore shop    # a dropped database, with its last writes
   millpond restore finish")]
 pub(crate) struct Restore {

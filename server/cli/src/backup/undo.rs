@@ -61,8 +61,8 @@ All changes between the two times count as the mistake, unless --query or
 --only narrows them. `millpond changes` helps to find the times.
 
 Examples:
-  millpond undo shop.orders --from 2026-01-31T12:00:03Z --to 2026-01-31T12:00:05Z
-  millpond undo shop.orders --from 2026-01-31T12:00:03Z --only deletes --query '{\"paid\": true}' --yes")]
+  millpond undo shop.orders --from 2026-01-31T12:00:03Z --dry-run
+  millpond undo shop.orders --from 10m --only deletes --query '{\"paid\": true}'")]
 pub(crate) struct Undo {
     /// Database and collection, such as shop.orders
     namespace: Namespace,

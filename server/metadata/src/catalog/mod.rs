@@ -19,6 +19,7 @@
 mod account;
 mod accounts;
 mod acls;
+mod backup_changes;
 mod backups;
 pub mod cluster;
 mod collections;
@@ -48,7 +49,8 @@ mod version;
 pub use account::{Account, AccountChange, RoleChange};
 pub use accounts::{ROLES_MAX, USER_DROPS_PER_CHANGE_MAX};
 pub use acls::{ACLS_MAX, ACLS_PER_CHANGE_MAX, acl_entry};
-pub use backups::{Backup, BackupChange, Hold, Location, Restore, RestoreRequest, RestoreState};
+pub use backup_changes::BackupChange;
+pub use backups::{Backup, Hold, Location, Restore, RestoreRequest, RestoreState};
 pub use cluster::Hosting;
 pub use collections::{
     Alter, Closed, Closure, CollectionChange, DROPS_PER_CHANGE_MAX, OPTIONS_BYTES_MAX, Rename,

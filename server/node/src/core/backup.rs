@@ -20,6 +20,8 @@ pub struct Arrival {
     pub group: GroupId,
     /// The offset of the batch.
     pub offset: Offset,
+    /// The leader's epoch in it. Another leader may replace the batch.
+    pub epoch: i32,
     /// The cluster time, in milliseconds since 1970.
     pub ms: i64,
 }
@@ -113,7 +115,8 @@ mod tests {
 
     #[test]
     fn thinning_keeps_the_only_arrival_of_a_quiet_log() {
-        let arrival = |ms| Arrival { group: GroupId((ms == 3).into()), offset: Offset(0), ms };
+        let arrival =
+            |ms| Arrival { group: GroupId((ms == 3).into()), offset: Offset(0), epoch: 0, ms };
         let mut all = Vec::from_iter((0..8).map(arrival));
         thin_out(&mut all);
         assert!(all.iter().map(|it| it.ms).eq([0, 3, 4]));

@@ -64,6 +64,7 @@ impl Partition {
         }
         let now_ms = self.driver.rt().wall_ms();
         let time_ms = if commit_ms > 0 { commit_ms } else { now_ms };
+        self.marker_ms.update(|latest| latest.max(time_ms));
         let batch = marker.batch(producer_id as i64, epoch, time_ms).map_err(|e| {
             NodeError::BatchRejected {
                 reason: e.to_string(),

@@ -73,7 +73,8 @@ impl Metadata<'_> {
         let ReadConcern::At(time) = concern else { return Ok(present) };
         // A vacant name has no shard that gives later times to its next writes. So the snapshot is
         // final only when all clocks have passed it.
-        let passed = CommitTime::from_ms(time.ms() + AHEAD_MS_MAX);
+        let skew_ms = if self.is_single_node() { 0 } else { AHEAD_MS_MAX };
+        let passed = CommitTime::from_ms(time.ms() + skew_ms);
         if present.is_none()
             && self.caller.transaction.is_none()
             && passed.ms() >= self.cluster().cluster_ms()

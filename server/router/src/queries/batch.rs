@@ -263,8 +263,11 @@ impl BatchBuilder<'_> {
         if self.may_end_early() && (is_nearly_full || self.memory.is_contended()) {
             return Ok(false);
         }
+        // A scan can repeat documents, so the last pages still have some in reserve.
+        let needed = self.cursor.pipeline().filter(|it| !it.has_filter());
+        let needed = needed.and_then(Pipeline::input_limit).map_or(u64::MAX, |it| it.max(64));
         loop {
-            let page = self.docs.read_page(self.cursor, self.page_documents).await?;
+            let page = self.docs.read_page(self.cursor, self.page_documents.min(needed)).await?;
             self.last_page_bytes = page.documents.iter().map(bytes_of).sum();
             if !self.cursor.has_memory_for(self.last_page_bytes) && self.results.is_empty() {
                 drop(page);

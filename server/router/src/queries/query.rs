@@ -186,6 +186,7 @@ impl Queries<'_> {
         if is_plain
             && !options.explains
             && !is_sharded
+            && options.distinct.is_none()
             && let Some(range) = exact_range(find)
         {
             return Ok(self.scan(name, target, vec![range], None, options));

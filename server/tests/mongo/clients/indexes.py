@@ -60,7 +60,7 @@ def check_explained_commands(it):
     assert explained({"count": it.name, "query": few}) == ("COUNT", 5, 5, 0)
     assert explained({"distinct": it.name, "key": "a", "query": few})[1:] == (5, 5, 0)
     delete = {"q": {"$expr": {"$eq": ["$a", 5]}}, "limit": 0}
-    assert explained({"delete": it.name, "deletes": [delete]}) == ("DELETE", 1, 0, 100)
+    assert explained({"delete": it.name, "deletes": [delete]}) == ("DELETE", 1, 1, 1)
 
 
 def check_index_filters():

@@ -84,6 +84,9 @@ def check_work(db):
         command = {"aggregate": "orders", "pipeline": stages, "cursor": {}}
         scan = db.command("explain", command, verbosity="executionStats")["plan"]["scan"]
         assert scan["keysExamined"] <= keys_max and scan["docsExamined"] <= documents_max, (name, scan)
+    accesses = lambda: sum(it["accesses"]["ops"] for it in db.orders.aggregate([{"$indexStats": {}}]))
+    before = accesses()
+    assert db.orders.distinct("device") == list(range(20)) and accesses() == before + 1
 
 
 def check_sample(db):

@@ -25,8 +25,9 @@ use crate::{
 use futures_lite::future::block_on;
 use millpond_backup::Backups;
 use millpond_batch::Record;
-use millpond_metadata::catalog::{Location, RestoreRequest};
-use millpond_node::meta::Change;
+use millpond_log::LogConfig;
+use millpond_metadata::catalog::{Location, META_GROUP, RestoreRequest};
+use millpond_node::{NodeConfig, meta::Change};
 use millpond_repository::{
     Repository,
     status::{BackupStatus, Status},
@@ -77,7 +78,10 @@ async fn append_and_consume(rt: Runtime, workload: Rc<Workload>, appends: Append
         let Some(offset) = crate::clients::append_once(&rt, at, PLAIN, value).await else {
             continue;
         };
-        appends.borrow_mut().insert(offset, (value, [sent_ms, now_ms()]));
+        // The time is 0 if the last node has just stopped.
+        if now_ms() > 0 {
+            appends.borrow_mut().insert(offset, (value, [sent_ms, now_ms()]));
+        }
         let position = Position { topic: PLAIN.into(), offset: offset + 1, ..Position::default() };
         let commit =
             CommitOffsets { group: READERS.into(), offsets: vec![position], ..<_>::default() };
@@ -191,7 +195,8 @@ impl Cluster {
         for (value, commit) in &ledger.commits {
             let is_there = partitions.contains_key(value);
             assert!(
-                is_there || commit.acknowledged_ms.is_none_or(|ms| ms + SKEW_MS > time_ms),
+                is_there
+                    || commit.acknowledged_ms.is_none_or(|ms| ms == 0 || ms + SKEW_MS > time_ms),
                 "{value} is lost"
             );
             assert!(!is_there || commit.requested_ms - SKEW_MS <= time_ms, "{value} is too late");
@@ -271,7 +276,11 @@ fn run(seed: u64) -> Outcome {
     source
         .until("no transaction is open", || ledger.borrow().finished.len() == PARTITIONS as usize);
     let BackupStatus { first_ms, last_ms, gaps, .. } = source.flush();
-    assert!(gaps.is_empty() && source.drill().unwrap() > 0, "{gaps:?}");
+    // A collection may be purged while no cut succeeds.
+    assert!(
+        gaps.iter().all(|it| it.partition == "a deleted partition") && source.drill().unwrap() > 0,
+        "{gaps:?}"
+    );
     assert_eq!(faults_of(&bucket), []);
     let first_ms = source.status().backup.unwrap().first_ms.max(first_ms).unwrap();
     source.on_any_core("the backup is off", async |core| Backups(&core).disable().await.ok());
@@ -331,22 +340,44 @@ fn latest_restorable_time_is_under_ten_seconds_old() {
 
 #[test]
 fn idle_partitions_cost_no_entry_and_one_put_for_each_cut() {
-    let (bucket, cluster) = (Bucket::fresh(), Cluster::empty(1, 3, 1, 0));
-    cluster.create_topic("idle", 10_000);
-    cluster.enable_backup(3600 * SECOND);
-    cluster.flush();
-    cluster.nodes.run_for(30 * SECOND);
+    let roomy = |config: &mut NodeConfig| {
+        config.log = LogConfig {
+            journal_file_bytes: 32 << 20,
+            disk_reserve_bytes: config.log.disk_reserve_bytes,
+            ..LogConfig::default()
+        };
+        (config.verify_every, config.memory_bytes) = (None, 1 << 30);
+    };
+    let (bucket, cluster) = (Bucket::fresh(), Cluster::adjusted(0, (3, 1), 0, roomy));
+    let partitions = crate::env("PARTITIONS").unwrap_or(200) as usize;
+    cluster.create_topic("idle", partitions as u32);
     let entries = || -> BTreeMap<(NodeId, GroupId), Index> {
         let cores = cluster.nodes.cores.all().into_iter();
         let all = cores
             .flat_map(|(node, core)| core.owned_partitions().into_iter().map(move |it| (node, it)));
         all.map(|(node, it)| ((node, it.group), it.state().unwrap().last_index)).collect()
     };
-    let (first, puts, before) = (cluster.flush().cut, bucket.puts.get(), entries());
-    cluster.nodes.run_for(20 * SECOND);
+    // Returns the new entries of each replica that gets any in a minute.
+    let growth = || {
+        let before = entries();
+        assert!(before.len() > 3 * partitions);
+        cluster.nodes.run_for(60 * SECOND);
+        let all = entries().into_iter().map(|(it, last)| (it, last.0 - before[&it].0));
+        BTreeMap::from_iter(all.filter(|(_, count)| *count > 0))
+    };
+    cluster.nodes.run_for(30 * SECOND);
+    // The nodes record their disk generations in the catalog, with or without a backup.
+    let without = growth();
+    cluster.enable_backup(3600 * SECOND);
+    cluster.flush();
+    cluster.nodes.run_for(30 * SECOND);
+    let (first, puts) = (cluster.flush().cut, bucket.puts.get());
+    assert_eq!((growth(), without.len()), (without.clone(), 3));
     let cuts = cluster.flush().cut - first;
-    assert!(cuts >= 4 && before.len() > 30_000 && entries() == before);
-    assert_eq!(bucket.puts.get() - puts, cuts);
+    assert!(cuts >= 12);
+    // Each cut is one object, and each entry of the catalog can add another.
+    let extra = bucket.puts.get() - puts - cuts;
+    assert!(extra <= without[&(NodeId(1), META_GROUP)].min(cuts), "{extra} for {without:?}");
 }
 
 /// Appends a record to [`PLAIN`] on a single node, and returns the time after that.

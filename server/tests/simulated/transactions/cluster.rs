@@ -100,9 +100,19 @@ impl Cluster {
 
     /// Starts nodes without data, whose clocks show at least `now_ms`.
     pub(super) fn empty(seed: u64, count: u64, cores: u16, now_ms: i64) -> Self {
+        Self::adjusted(seed, (count, cores), now_ms, shrink)
+    }
+
+    /// The same with other settings than the small ones.
+    pub(super) fn adjusted(
+        seed: u64,
+        (count, cores): (u64, u16),
+        now_ms: i64,
+        adjust: fn(&mut NodeConfig),
+    ) -> Self {
         let (nodes, leases) = ((1..=count).map(NodeId).collect(), seed % 3 == 1);
         let schedule = Schedule { seed, nodes, cores, partitions: 0, leases, steps: Vec::new() };
-        let nodes = Nodes::new(&schedule, shrink);
+        let nodes = Nodes::new(&schedule, adjust);
         let (running, marks) = (Rc::clone(&nodes.cores), Rc::clone(&nodes.history));
         let (history, receipts, acknowledged, last_router, next_offset) = Default::default();
         let workload = Rc::new(Workload {

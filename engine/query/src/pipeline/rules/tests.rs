@@ -263,7 +263,13 @@ fn random_queries_give_the_same_results_with_each_rule_switched_off() {
         let check = |rules: Rules| {
             let (results, applied) =
                 run(cluster, rules).unwrap_or_else(|it| panic!("{query}: {it}"));
-            assert_eq!(results, expected, "{query} on {cluster:?} with {applied:?}");
+            // A group has any of the equal values as its `_id`, such as 1 or a long 1.
+            let keys = |all: &[Document]| Vec::from_iter(all.iter().map(key::encode));
+            let has_groups =
+                query.iter().any(|it| it.as_document().is_some_and(|it| it.contains_key("$group")));
+            if !has_groups || keys(&results) != keys(&expected) {
+                assert_eq!(results, expected, "{query} on {cluster:?} with {applied:?}");
+            }
             applied
         };
         check(Rules::ALL).into_iter().for_each(|name| *changed.entry(name).or_default() += 1);
