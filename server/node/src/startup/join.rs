@@ -291,8 +291,8 @@ impl Core {
     /// Registers this node's address and catches up on metadata, retrying until that succeeds, is
     /// rejected or the node stops.
     pub async fn register(self: &Rc<Self>, port: u16, ports: &[u16]) -> Result<(), StartFailed> {
-        let node = self.own_node(port, ports);
         if !self.is_member() {
+            let node = self.own_node(port, ports);
             let registered = self.change(Change::Node(Some(self.identity.node_id), node)).await;
             if registered.as_ref().is_err_and(|failure| failure.code() == Code::DiskFull) {
                 // Reads still work, and `spawn_generation_updates` retries the registration
@@ -308,7 +308,8 @@ impl Core {
             return registered.map(drop).map_err(failed);
         }
         loop {
-            match self.try_register(&node).await {
+            // The disk generation may have advanced, and been registered, since the last attempt.
+            match self.try_register(&self.own_node(port, ports)).await {
                 Ok(()) => {
                     self.warn_of_ignored_replace();
                     return Ok(());
