@@ -50,7 +50,7 @@ pub use string::{Str, StrRef};
 pub use timestamp::Timestamp;
 pub use types::Type;
 pub use value::{CodeWithScope, DbPointer, IntoItems, Regex, Value};
-pub use view::{ArrayRef, DocumentRef, Fields, Items, ValueRef};
+pub use view::{ArrayRef, DocumentRef, Fields, Items, RawField, ValueRef};
 
 /// The size of the largest document that can be stored.
 pub const DOCUMENT_BYTES_MAX: usize = 16 << 20;

@@ -18,6 +18,7 @@
 //! | `expression` | aggregation expressions |
 //! | `text` | text indexes and `$text` |
 //! | `filter` | query operators, and the `_id` ranges that they imply |
+//! | `batch` | the fields of many documents as columns; filters and top-k on them |
 //! | `projection` | projections of `find`; `$project`, `$addFields`, `$unset` |
 //! | `vector` | vector indexes and `$vectorSearch` |
 //! | `index` | specifications of indexes, and the keys of a document |
@@ -26,6 +27,7 @@
 //! | `update` | replacements, update operators, pipeline updates, upserts |
 
 mod argument;
+pub mod batch;
 mod code;
 mod collation;
 mod context;

@@ -11,6 +11,7 @@ use millpond_bson::{
 use crate::{
     Code, Context, Fields, Path, Result,
     argument::lenient_integer,
+    dependencies::Uses,
     error::fail,
     metadata::{SCORE, TEXT_SCORE, VECTOR_SCORE},
     path::array_index,
@@ -103,6 +104,9 @@ impl Sort {
             if score_name(&field.0).map_or(Ok(true), provides)? {
                 fields.push(field);
             }
+        }
+        if fields.iter().any(|(path, _)| score_name(path).is_some()) {
+            context.note(Uses::METADATA);
         }
         Ok(Self { fields })
     }

@@ -1,7 +1,7 @@
 //! The cache of decompressed blocks, with CLOCK eviction.
 //!
 //! Indexes and filters are cached like data, so their memory does not grow with the store. They
-//! survive more rounds of the clock, so that a large scan evicts data first.
+//! survive more rounds of the clock, so that data is evicted first. A long scan evicts no data.
 
 use crate::{
     block::Block,
@@ -73,10 +73,10 @@ impl Cache {
         self.slots.insert(address, Slot { rounds: initial_rounds(&block), block });
     }
 
-    /// Adds a block that was just written. Data is added only if nothing must be evicted.
-    pub(crate) fn warm(&mut self, address: Address, block: Block) {
+    /// Adds a block that may not be read again. Data is added only if nothing must be evicted.
+    pub(crate) fn warm(&mut self, address: Address, block: Rc<Block>) {
         if block.kind() != Kind::Data || self.bytes + cost(&block) <= self.bytes_max {
-            self.insert(address, Rc::new(block));
+            self.insert(address, block);
         }
     }
 

@@ -27,7 +27,7 @@ pub struct Expiry {
 pub struct StoreConfig {
     /// Memory at which a memtable is flushed. At most two memtables exist.
     pub memtable_bytes: usize,
-    /// Memory for data blocks, indexes, filters and the list of tables.
+    /// Memory for data blocks, indexes, filters, derived values and the list of tables.
     pub cache_bytes: usize,
     /// Uncompressed size at which a block ends.
     pub block_bytes: usize,

@@ -37,6 +37,17 @@ impl<'a> Cursor<'a> {
         self.current.as_ref().map(BlockCursor::entry)
     }
 
+    /// Returns the current entry and those after it that need no read.
+    #[inline]
+    pub(crate) fn rest_of_block(&self) -> Option<impl Iterator<Item = Entry<'_>>> {
+        self.current.as_ref().map(BlockCursor::rest)
+    }
+
+    /// Moves forward to a later one of the [rest of the block](Self::rest_of_block).
+    pub(crate) fn skip_in_block(&mut self, entries: usize) {
+        self.current.iter_mut().for_each(|current| current.skip(entries));
+    }
+
     /// Moves to the first entry at or after `target`, or in reverse to the last entry before it.
     pub(crate) async fn seek(&mut self, target: SortKey<'_>, direction: Direction) -> Result<()> {
         match &mut self.source {

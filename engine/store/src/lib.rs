@@ -33,11 +33,12 @@
 //! Each layer uses only itself and the layers after it.
 //!
 //! 1. The [`store`] handle.
-//! 2. Operations: [`write`](mod@write), [`get`], [`scan`], [`snapshot`], and the background [`tasks`].
+//! 2. Operations: [`write`](mod@write), [`get`], [`scan`], [`packed`], [`snapshot`], and the
+//!    background [`tasks`].
 //! 3. The [`shared`] state of an open store, its [`status`] and [`recovery`]; the [`cursor`].
 //! 4. Files: [`manifest`], [`table`], the [`disk`] below them. [`inspect`] dumps them offline.
 //! 5. State and decisions, without I/O: [`memtable`], [`memtables`], [`incarnations`], [`levels`],
-//!    [`pick`], [`retention`], [`cache`], [`gaps`], [`empty_ranges`].
+//!    [`pick`], [`retention`], [`cache`], [`derived`], [`gaps`], [`empty_ranges`].
 //! 6. Encodings: [`batch`], [`block`], [`entry`], [`filter`], [`frame`].
 //! 7. Shared values: [`types`], [`config`], [`error`], [`stats`].
 
@@ -46,6 +47,7 @@ mod block;
 mod cache;
 mod config;
 mod cursor;
+mod derived;
 mod disk;
 mod empty_ranges;
 mod entry;
@@ -60,6 +62,7 @@ mod levels;
 mod manifest;
 mod memtable;
 mod memtables;
+mod packed;
 mod pick;
 mod recovery;
 mod retention;
@@ -80,6 +83,7 @@ mod write;
 pub use batch::Batch;
 pub use config::{Expiry, MEMORY_BYTES_MIN, StoreConfig};
 pub use error::{Result, StoreError};
+pub use packed::PackedPage;
 pub use scan::{Page, Row, Scan};
 pub use snapshot::Snapshot;
 pub use stats::StoreStats;

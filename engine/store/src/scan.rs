@@ -44,6 +44,8 @@ pub struct Scan {
     pub rows_max: usize,
     /// Bytes of keys and values at which the page ends. The last row may exceed them.
     pub bytes_max: usize,
+    /// Whether the page is part of a long scan. It then reads ahead at once, and evicts no block.
+    pub is_bulk: bool,
 }
 
 impl Scan {
@@ -59,6 +61,7 @@ impl Scan {
             at: Time::LATEST,
             rows_max: 1024,
             bytes_max: 256 << 10,
+            is_bulk: false,
         }
     }
 
@@ -71,7 +74,7 @@ impl Scan {
     }
 
     /// Returns the range with prefixed keys. The incarnation must exist, so it is not `u32::MAX`.
-    fn range(&self) -> Range<Vec<u8>> {
+    pub(crate) fn range(&self) -> Range<Vec<u8>> {
         let prefixed = |key: &[u8]| [&entry::prefix(self.incarnation, self.tree), key].concat();
         let start = match &self.lower {
             Bound::Included(key) => prefixed(key),
@@ -111,13 +114,36 @@ pub struct Page {
     pub resume: Option<Bytes>,
 }
 
-pub(crate) async fn read_page(shared: &Shared, scan: &Scan) -> Result<Page> {
+/// The rows of a page, as places in one buffer.
+pub(crate) struct Rows {
+    pub(crate) buffer: Vec<u8>,
+    pub(crate) places: Vec<Copied>,
+    pub(crate) resume: Option<Bytes>,
+    /// The time that was read.
+    pub(crate) at: Time,
+    /// Whether a key that was examined may have a version after `at`.
+    pub(crate) has_later_versions: bool,
+}
+
+impl From<Rows> for Page {
+    fn from(Rows { buffer, places, resume, .. }: Rows) -> Self {
+        let buffer = Bytes::from(buffer.into_boxed_slice());
+        let row = |Copied { time, key, value, .. }| Row {
+            key: buffer.slice(key),
+            time,
+            value: buffer.slice(value),
+        };
+        Self { rows: places.into_iter().map(row).collect(), resume }
+    }
+}
+
+pub(crate) async fn read_rows(shared: &Shared, scan: &Scan) -> Result<Rows> {
     let _permit = shared.scans.acquire().await;
     shared.status.check_open()?;
     let (horizon, now) = shared.incarnations.borrow().check_readable(scan.incarnation, scan.at)?;
     let (watch, levels) = (shared.empty_ranges.borrow_mut().watch(scan.range()), shared.levels());
     let range = &watch.keys;
-    let mut cursors = open_cursors(shared, &levels, range, scan.direction);
+    let mut cursors = open_cursors(shared, &levels, range, scan);
     let start = if scan.direction == Direction::Forward { &range.start } else { &range.end };
     for cursor in &mut cursors {
         cursor.seek(SortKey::new(start, Time::LATEST), scan.direction).await?;
@@ -145,12 +171,20 @@ pub(crate) async fn read_page(shared: &Shared, scan: &Scan) -> Result<Page> {
                 page.pass_key(cursor, &key).await?;
             }
             gaps.pass(&key, page.end_key());
+            if scan.direction == Direction::Forward
+                && let Some(last) = page.take_plain_rows(&mut cursors, &range.end)
+            {
+                key.truncate(PREFIX_BYTES);
+                key.extend_from_slice(last);
+                gaps.end_gap();
+            }
         }
         pacer.tick(page.examined_bytes - examined_before).await;
     }
     gaps.end_gap();
     shared.counters.borrow_mut().scanned_entries += page.examined_entries;
-    Ok(page.finish(resume))
+    let PageBuilder { buffer, rows: places, at, has_later_versions, .. } = page;
+    Ok(Rows { buffer, places, resume, at, has_later_versions })
 }
 
 /// Returns cursors for everything that may hold keys of `range`, the newest data first.
@@ -158,13 +192,17 @@ fn open_cursors<'a>(
     shared: &'a Shared,
     levels: &'a Levels,
     range: &Range<Vec<u8>>,
-    direction: Direction,
+    scan: &Scan,
 ) -> Vec<Cursor<'a>> {
     let mut cursors: Vec<_> = shared.memtables.borrow().iter().map(Cursor::of_memtable).collect();
     for (_, run) in levels.runs() {
         let tables = &run[overlapping(run, &range.start, &range.end)];
         if !tables.is_empty() {
-            let access = Access::scan(direction, shared.config.io_bytes / 2);
+            let ahead_bytes_max = shared.config.io_bytes / 2;
+            let access = match scan.is_bulk {
+                true => Access::bulk(scan.direction, ahead_bytes_max.min(scan.bytes_max / 2)),
+                false => Access::scan(scan.direction, ahead_bytes_max),
+            };
             cursors.push(Cursor::of_run(RunCursor::new(&shared.reader, tables, access)));
         }
     }
@@ -181,11 +219,11 @@ fn next_key<'a>(cursors: &'a [Cursor<'_>], direction: Direction) -> Option<&'a [
 }
 
 /// A version whose key and value have been copied to the page's buffer.
-struct Copied {
+pub(crate) struct Copied {
     time: Time,
     is_tombstone: bool,
-    key: Range<usize>,
-    value: Range<usize>,
+    pub(crate) key: Range<usize>,
+    pub(crate) value: Range<usize>,
 }
 
 struct PageBuilder<'a> {
@@ -201,6 +239,8 @@ struct PageBuilder<'a> {
     candidate: Option<Copied>,
     /// Whether the current key may have a version after `at`.
     has_later_version: bool,
+    /// The same for all earlier keys.
+    has_later_versions: bool,
     examined_entries: u64,
     examined_keys: usize,
     examined_bytes: usize,
@@ -217,6 +257,7 @@ impl<'a> PageBuilder<'a> {
             rows: Vec::new(),
             candidate: None,
             has_later_version: false,
+            has_later_versions: false,
             examined_entries: 0,
             examined_keys: 0,
             examined_bytes: 0,
@@ -250,7 +291,38 @@ impl<'a> PageBuilder<'a> {
         cursor.seek(SortKey::new(edge, Time::LATEST), direction).await
     }
 
+    /// Takes the next rows while they are in one block, and each is the only version of its key, as
+    /// most are. Returns the key of the last.
+    fn take_plain_rows(&mut self, cursors: &mut [Cursor<'_>], end: &[u8]) -> Option<&[u8]> {
+        let (mut first, mut lowest, mut limit) = (0, end, end);
+        for (index, entry) in
+            cursors.iter().enumerate().filter_map(|(i, it)| Some((i, it.entry()?)))
+        {
+            limit = limit.min(lowest.max(entry.key));
+            if entry.key < lowest {
+                (first, lowest) = (index, entry.key);
+            }
+        }
+        let (mut entries, before) = (cursors[first].rest_of_block()?, self.rows.len());
+        let mut entry = entries.next()?;
+        while let Some(next) = entries.next()
+            && entry.key < limit
+            && entry.key != next.key
+            && entry.value.is_some()
+            && (self.expired_before..=self.at).contains(&entry.time)
+            && !self.is_full()
+        {
+            self.examine(entry);
+            self.end_key();
+            entry = next;
+        }
+        drop(entries);
+        cursors[first].skip_in_block(self.rows.len() - before);
+        self.rows[before..].last().map(|row| &self.buffer[row.key.clone()])
+    }
+
     /// Makes `entry` the candidate if it is visible and newer. At equal times the first one stays.
+    #[inline]
     fn examine(&mut self, entry: Entry<'_>) {
         self.examined_bytes += entry.encoded_len();
         self.examined_entries += 1;
@@ -270,7 +342,10 @@ impl<'a> PageBuilder<'a> {
     /// Allocates the buffer for rows of this size, because growing it would copy the rows again.
     fn reserve(&mut self, row_bytes: usize) {
         let further_bytes = self.scan.rows_max.saturating_sub(1).saturating_mul(row_bytes);
-        let bytes_max = self.scan.bytes_max.min(RESERVED_BYTES_MAX);
+        let bytes_max = match self.scan.is_bulk {
+            true => self.scan.bytes_max.min(EXAMINED_BYTES_MAX) + row_bytes,
+            false => self.scan.bytes_max.min(RESERVED_BYTES_MAX),
+        };
         self.buffer.reserve(row_bytes + further_bytes.min(bytes_max));
     }
 
@@ -294,18 +369,8 @@ impl<'a> PageBuilder<'a> {
             Some(dead) if !self.has_later_version => KeyState::Dead { since: dead.time },
             _ => KeyState::Live,
         };
-        self.has_later_version = false;
+        self.has_later_versions |= std::mem::take(&mut self.has_later_version);
         self.discard_candidate();
         state
-    }
-
-    fn finish(self, resume: Option<Bytes>) -> Page {
-        let buffer = Bytes::from(self.buffer.into_boxed_slice());
-        let row = |Copied { time, key, value, .. }| Row {
-            key: buffer.slice(key),
-            time,
-            value: buffer.slice(value),
-        };
-        Page { rows: self.rows.into_iter().map(row).collect(), resume }
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::{
     config::StoreConfig,
+    derived::Derived,
     disk::{BoxFuture, Disk},
     empty_ranges::EmptyRanges,
     error::{Result, StoreError},
@@ -32,6 +33,7 @@ pub(crate) struct Shared {
     pub(crate) incarnations: RefCell<Incarnations>,
     pub(crate) memtables: RefCell<Memtables>,
     pub(crate) empty_ranges: RefCell<EmptyRanges>,
+    pub(crate) derived: RefCell<Derived>,
     pub(crate) reader: TableReader,
     pub(crate) scans: Semaphore,
     /// `None` before the first flush. Tables and flushed progress change only under this lock.
@@ -41,6 +43,10 @@ pub(crate) struct Shared {
     /// Unset if background work is not limited.
     pub(crate) pace: OnceCell<Box<Pace>>,
     levels: RefCell<Rc<Levels>>,
+    /// The memory of `levels`.
+    levels_bytes: Cell<usize>,
+    /// The memory that the caches may use beyond their budget.
+    loan_bytes: Cell<usize>,
     next_table: Cell<u64>,
 }
 
@@ -56,12 +62,15 @@ impl Shared {
             incarnations: RefCell::new(contents.incarnations),
             memtables: RefCell::new(Memtables::new(config.memtable_bytes)),
             empty_ranges: RefCell::new(EmptyRanges::new(config.empty_ranges_bytes())),
+            derived: RefCell::default(),
             reader: TableReader::new(Rc::clone(&disk), Rc::clone(&counters), &config),
             scans: Semaphore::new(config.scans_max),
             manifest: Mutex::new(manifest),
             trash: RefCell::new(orphans.into_iter().map(|number| (number, Weak::new())).collect()),
             pace: OnceCell::new(),
             levels: RefCell::default(),
+            levels_bytes: Cell::new(0),
+            loan_bytes: Cell::new(0),
             next_table: Cell::new(next_table),
             config,
             disk,
@@ -85,11 +94,33 @@ impl Shared {
         Rc::clone(&self.levels.borrow())
     }
 
-    /// Replaces the tables. Their list takes its memory from the cache, up to three quarters.
+    /// Replaces the tables.
     pub(crate) fn set_levels(&self, levels: Levels) {
-        let budget = self.config.cache_bytes;
-        self.reader.cache().resize(budget.saturating_sub(levels.memory_bytes()).max(budget / 4));
+        self.levels_bytes.set(levels.memory_bytes());
         self.levels.replace(Rc::new(levels));
+        self.divide_memory();
+    }
+
+    /// Returns the memory that counts against the budget of the caches.
+    pub(crate) fn cached_bytes(&self) -> usize {
+        self.reader.cache().bytes() + self.derived.borrow().bytes() + self.levels_bytes.get()
+    }
+
+    /// Lends the caches half of what would be idle without their current loan.
+    pub(crate) fn set_idle_memory(&self, idle_bytes: usize) {
+        let borrowed = self.cached_bytes().saturating_sub(self.config.cache_bytes);
+        self.loan_bytes.set(idle_bytes.midpoint(borrowed));
+        self.divide_memory();
+    }
+
+    /// Divides the budget of the caches. The list of tables takes up to three quarters, derived
+    /// values up to a quarter of the rest, and blocks what remains.
+    pub(crate) fn divide_memory(&self) {
+        let budget = self.config.cache_bytes + self.loan_bytes.get();
+        let rest = budget.saturating_sub(self.levels_bytes.get()).max(budget / 4);
+        let mut derived = self.derived.borrow_mut();
+        derived.resize(rest / 4);
+        self.reader.cache().resize(rest - derived.bytes());
     }
 
     pub(crate) fn allocate_table_number(&self) -> u64 {

@@ -35,8 +35,10 @@ pub struct StoreStats {
     pub tables: u64,
     /// Current size of all tables on disk.
     pub disk_bytes: u64,
-    /// Current memory of the memtables, the cache, the list of tables and the empty ranges.
+    /// Current memory of the memtables, the caches, the list of tables and the empty ranges.
     pub memory_bytes: u64,
+    /// The part of that which holds derived values.
+    pub derived_bytes: u64,
     /// Current number of tables that are open for reading.
     pub open_tables: u64,
     /// Current number of tables that await deletion.

@@ -4,8 +4,10 @@ use crate::{
     batch::Batch,
     config::StoreConfig,
     disk::{self, BoxFuture, Disk},
+    entry,
     error::{Result, StoreError, check_len},
     get::Lookup,
+    packed::PackedPage,
     recovery,
     scan::{self, Page, Scan},
     shared::Shared,
@@ -17,7 +19,7 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_runtime::{Runtime, budget::Budget};
-use std::{fmt, path::Path, rc::Rc};
+use std::{any::Any, fmt, path::Path, rc::Rc};
 
 /// Maximum incarnations that one call of [`Store::flushed`] returns.
 const REPORTED_MAX: usize = 1024;
@@ -111,6 +113,7 @@ impl Store {
     /// The drop becomes durable in the background, no later than any write or creation after it.
     pub fn drop_incarnation(&self, incarnation: Incarnation) {
         self.shared.incarnations.borrow_mut().remove(incarnation);
+        self.shared.derived.borrow_mut().keep_only(|other| other != incarnation);
         self.shared.status.notify();
     }
 
@@ -176,7 +179,39 @@ impl Store {
     /// A page ignores writes with a later time than the incarnation had at its start. To read
     /// several pages at one time, take a [`Store::snapshot`]. Fails as [`Store::get`] does.
     pub async fn scan(&self, scan: &Scan) -> Result<Page> {
-        self.shared.record_damage(Box::pin(scan::read_page(&self.shared, scan)).await)
+        let rows = Box::pin(scan::read_rows(&self.shared, scan)).await;
+        self.shared.record_damage(rows).map(Page::from)
+    }
+
+    /// Reads one page forward, from the lower bound of `scan` up to the key `end`. The page also ends
+    /// where the range of a [kept](Store::keep) value begins or ends. Fails as [`Store::get`] does.
+    pub async fn scan_packed(&self, scan: &Scan, end: &[u8]) -> Result<PackedPage> {
+        self.shared.record_damage(Box::pin(PackedPage::read(&self.shared, scan, end)).await)
+    }
+
+    /// Caches a value of `bytes` of memory that was derived from all rows of a page, until one of its
+    /// keys is written. Does nothing if that has happened since the time of the page.
+    pub fn keep(&self, page: &PackedPage, value: Rc<dyn Any>, bytes: usize) {
+        page.keep(&self.shared, value, bytes);
+    }
+
+    /// Returns the [kept](Store::keep) value whose range contains `key`, if its rows are those of the
+    /// time `at`.
+    #[must_use]
+    pub fn kept(
+        &self,
+        incarnation: Incarnation,
+        tree: Tree,
+        key: &[u8],
+        at: Time,
+    ) -> Option<Rc<dyn Any>> {
+        self.shared.derived.borrow().get(&[&entry::prefix(incarnation, tree), key].concat(), at)
+    }
+
+    /// Reports memory that no other component uses at the moment. The caches take half of it, and
+    /// return it at once when a later call reports less.
+    pub fn set_idle_memory(&self, bytes: usize) {
+        self.shared.set_idle_memory(bytes);
     }
 
     /// Keeps the time `at` readable. [`Time::LATEST`] stands for the incarnation's current time.
@@ -222,6 +257,7 @@ impl Store {
     /// Drops all incarnations and clears the damage, so that the owner can rebuild from the log.
     pub fn reset(&self) {
         self.shared.incarnations.borrow_mut().remove_all();
+        self.shared.derived.borrow_mut().keep_only(|_| false);
         self.shared.status.clear_damage();
     }
 
@@ -231,15 +267,13 @@ impl Store {
         let shared = &*self.shared;
         let (levels, memtables) = (shared.levels(), shared.memtables.borrow());
         let unflushed: usize = memtables.iter().map(|memtable| memtable.borrow().bytes()).sum();
-        let memory_bytes = unflushed
-            + shared.reader.cache().bytes()
-            + levels.memory_bytes()
-            + shared.empty_ranges.borrow().bytes();
+        let memory_bytes = unflushed + shared.cached_bytes() + shared.empty_ranges.borrow().bytes();
         StoreStats {
             flushes: memtables.flushes(),
             tables: levels.tables().count() as u64,
             disk_bytes: levels.tables().map(|table| table.file_bytes()).sum(),
             memory_bytes: memory_bytes as u64,
+            derived_bytes: shared.derived.borrow().bytes() as u64,
             open_tables: shared.reader.open_tables() as u64,
             trash_files: shared.trash.borrow().len() as u64,
             ..*shared.counters.borrow()

@@ -1,5 +1,6 @@
 //! Tests of whole stores in the simulator, and what they share.
 
+mod caching;
 mod costs;
 mod faults;
 mod formats;
@@ -11,11 +12,12 @@ mod queues;
 mod simulation;
 
 use crate::{Batch, Incarnation, Progress, Result, Row, Scan, Store, StoreConfig, Time, Tree};
+use bytes::Bytes;
 use millpond_runtime::{
     NodeId, Rt, Runtime,
     sim::{ScheduleRng, Sim, SimDisk},
 };
-use std::{path::PathBuf, time::Duration};
+use std::{ops::Bound, path::PathBuf, rc::Rc, time::Duration};
 
 const NODE: NodeId = NodeId(1);
 const DIR: &str = "/store";
@@ -88,6 +90,28 @@ async fn scan_all(store: &Store, mut scan: Scan) -> Result<Vec<Row>> {
         let Some(key) = page.resume else { return Ok(rows) };
         scan.resume_after(key);
     }
+}
+
+/// Returns the keys and values of a whole tree. Takes them from kept values, and keeps the others.
+async fn scan_through_cache(store: &Store, scan: Scan) -> Result<Vec<(Bytes, Bytes)>> {
+    type Kept = (Vec<(Bytes, Bytes)>, Bytes);
+    let (mut all, mut start, end) = (Vec::new(), Bytes::new(), [255; 400]);
+    while *start < *end.as_slice() {
+        let kept = match store.kept(scan.incarnation, scan.tree, &start, scan.at) {
+            Some(kept) => kept.downcast::<Kept>().expect("the tests keep one type"),
+            None => {
+                let rest = Scan { lower: Bound::Included(start.clone()), ..scan.clone() };
+                let (page, copy) = (store.scan_packed(&rest, &end).await?, Bytes::copy_from_slice);
+                let rows = (0..page.len()).map(|row| (copy(page.key(row)), copy(page.value(row))));
+                let kept = Rc::new((Vec::from_iter(rows), copy(page.end())));
+                store.keep(&page, kept.clone(), 8);
+                kept
+            }
+        };
+        all.extend(kept.0.iter().filter(|(key, _)| *key >= start).cloned());
+        start = kept.1.clone();
+    }
+    Ok(all)
 }
 
 /// Returns the numbers below `count` in a scattered order.

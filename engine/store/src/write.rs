@@ -16,9 +16,12 @@ pub(crate) fn apply(shared: &Shared, batch: &Batch, mut progress: Progress) -> R
     let progress = shared.incarnations.borrow_mut().advance(batch.incarnation(), progress)?;
     let apply = |memtable: &mut Memtable| {
         let mut empty_ranges = shared.empty_ranges.borrow_mut();
+        let mut derived = shared.derived.borrow_mut();
         for encoded in batch.encoded_entries() {
             memtable.insert(encoded);
-            if let Entry { key, value: Some(_), .. } = Entry::trusted(encoded) {
+            let Entry { key, value, .. } = Entry::trusted(encoded);
+            derived.note_write(key);
+            if value.is_some() {
                 empty_ranges.note_put(key);
             }
         }

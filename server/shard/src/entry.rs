@@ -9,7 +9,7 @@
 
 use crate::{codec::Wire, error::Malformed};
 use bytes::Bytes;
-use millpond_bson::Document;
+use millpond_bson::{Document, DocumentRef};
 use millpond_runtime::Offset;
 
 /// The largest document that the store holds a copy of, in bytes.
@@ -61,6 +61,16 @@ impl Entry {
         out.extend_from_slice(kept);
     }
 
+    /// Returns the document in a value, unless it is large, or the value needs [`Entry::decode`].
+    #[inline]
+    #[must_use]
+    pub fn inline_document(value: &[u8]) -> Option<DocumentRef<'_>> {
+        let (offset, document) = value.split_first_chunk()?;
+        let is_whole = u32::from_le_bytes(*document.first_chunk()?) as usize == document.len();
+        (u64::from_le_bytes(*offset) & HAS_POSITION == 0 && is_whole)
+            .then(|| DocumentRef::from_trusted(document))
+    }
+
     /// Decodes a value without copying.
     #[inline]
     pub fn decode(mut value: Bytes) -> Result<Self, Malformed> {
@@ -90,6 +100,10 @@ mod tests {
             let position = is_inline.then_some(Offset(3));
             Entry::encode(Offset(7), position, &document, &mut value);
             assert!(Entry::decode(Bytes::copy_from_slice(&value[..value.len() - 1])).is_err());
+            let mut plain = Vec::new();
+            Entry::encode(Offset(7), None, &document, &mut plain);
+            assert!(Entry::inline_document(&plain) == is_inline.then(|| document.view()));
+            assert!(Entry::inline_document(&value).is_none());
             let document = is_inline.then_some(document);
             let entry = Entry { offset: Offset(7), bytes, document, position };
             assert_eq!(Entry::decode(value.into()), Ok(entry));

@@ -14,7 +14,7 @@
 
 use crate::{error::Malformed, time::CommitTime};
 use bytes::{Buf, Bytes};
-use millpond_bson::{Document, ValueRef, doc};
+use millpond_bson::{Document, DocumentRef, ValueRef, doc};
 use millpond_query::{
     Code, Error, Result,
     index::{Index, IndexId},
@@ -136,6 +136,14 @@ impl IndexEntry {
     #[must_use]
     pub fn encode_value(id: &[u8], value: &[u8]) -> Vec<u8> {
         [&(id.len() as u16).to_le_bytes(), value].concat()
+    }
+
+    /// Returns the copy of the indexed fields in a value of an ordinary index, if it has one.
+    #[inline]
+    #[must_use]
+    pub fn copy_in(value: &[u8]) -> Option<DocumentRef<'_>> {
+        let copy = value.get(size_of::<u16>()..).filter(|copy| !copy.is_empty());
+        copy.map(DocumentRef::from_trusted)
     }
 
     /// Decodes a key and a value of the store without copying.

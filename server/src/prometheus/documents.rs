@@ -8,6 +8,8 @@ const COUNTERS: &[Column] = &[
     ("document_writes", "Write requests executed by shard leaders", |c| c.documents.writes),
     ("document_reads", "Read requests executed by shard leaders", |c| c.documents.reads),
     ("documents_examined", "Documents examined by reads and writes", |c| c.documents.examined),
+    ("batches_read", "Batches of columns made from stored rows", |c| c.documents.batches_read),
+    ("batches_cached", "Batches of columns found in the cache", |c| c.documents.batches_cached),
     ("transactions_recovered", "Commits that shards completed for a failed or slow node", |c| {
         c.documents.transactions_recovered
     }),
@@ -21,6 +23,8 @@ const COUNTERS: &[Column] = &[
     ("store_syncs", "Disk syncs of stores, all in the background", |c| c.documents.store_syncs),
     ("store_written_bytes", "Bytes written by stores", |c| c.documents.store_written_bytes),
     ("store_read_bytes", "Bytes read from tables", |c| c.documents.store_read_bytes),
+    ("store_cache_hits", "Blocks of tables found in the cache", |c| c.documents.store_cache_hits),
+    ("store_cache_misses", "Blocks of tables not in the cache", |c| c.documents.store_cache_misses),
     ("store_flushes", "Memtables flushed", |c| c.documents.store_flushes),
     ("store_compactions", "Compactions of tables", |c| c.documents.store_compactions),
     ("store_stalls", "Times that writes waited for a flush", |c| c.documents.store_stalls),
@@ -30,6 +34,7 @@ const COUNTERS: &[Column] = &[
 const GAUGES: &[Column] = &[
     ("store_bytes", "Bytes in tables", |c| c.documents.store_bytes),
     ("store_memory_bytes", "Memory of stores and pending writes", |c| c.documents.memory_bytes),
+    ("store_column_bytes", "Memory of cached columns", |c| c.documents.column_bytes),
     ("shards_active", "Shards used in the last seconds", |c| c.documents.shards_active),
 ];
 

@@ -94,6 +94,12 @@ fn usual_queries_examine_little_and_equal_a_scan() {
 }
 
 #[test]
+fn batches_give_the_results_of_single_rows_beside_writes() {
+    let node = Node::start_with(|node| node.http = format!("127.0.0.1:{}", ports(1)));
+    run("batches.py", &[&node.core_address(0), &node.http, "800"]);
+}
+
+#[test]
 fn searches_find_text_and_vectors() {
     let node = Node::start();
     run("search.py", &[&node.core_address(0)]);

@@ -8,16 +8,33 @@ use crate::harness::{
 };
 use std::process::Command;
 
-fn compare(script: &str) {
+/// Starts both servers, and passes the address of MongoDB and the node to `test`.
+fn beside_mongodb(test: impl FnOnce(&str, &Node)) {
     let (mut mongod, port) = (Server::new(), ports(1).to_string());
     let mut command = Command::new(tool("bin/mongod"));
     command.args(["--replSet", "rs0", "--nounixsocket", "--wiredTigerCacheSizeGB", "0.25"]);
     command.args(["--bind_ip", "127.0.0.1", "--port", &port, "--dbpath"]);
     mongod.spawn(command.arg(mongod.dir()));
-    let node = Node::start_with(|node| node.memory = "512MiB".into());
+    let node = Node::start_with(|node| {
+        (node.memory, node.http) = ("512MiB".into(), format!("127.0.0.1:{}", ports(1)));
+    });
     mongod.wait_for_log("Waiting for connections");
-    let args = [&format!("127.0.0.1:{port}"), &node.address(), script];
-    Program::python("oracle", "compare.py", &args).run();
+    test(&format!("127.0.0.1:{port}"), &node);
+}
+
+fn compare(script: &str) {
+    beside_mongodb(|mongod, node| {
+        Program::python("oracle", "compare.py", &[mongod, &node.address(), script]).run();
+    });
+}
+
+#[test]
+fn batches() {
+    let operations = std::env::var("OPERATIONS").unwrap_or_else(|_| "4000".into());
+    beside_mongodb(|mongod, node| {
+        let args = [&node.core_address(0), &node.http, &operations, mongod];
+        Program::python("mongo", "batches.py", &args).run();
+    });
 }
 
 /// Defines a test for each script.

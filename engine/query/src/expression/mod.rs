@@ -21,13 +21,13 @@ mod tests;
 mod tree;
 pub(crate) mod writer;
 
-use millpond_bson::{Document, Value, ValueRef};
+use millpond_bson::{Document, Str, Value, ValueRef};
 
 pub(crate) use self::analysis::Implied;
 pub(crate) use self::operators::DIVISION_BY_ZERO;
 use self::{
     parser::Parser,
-    tree::{Node, Scope},
+    tree::{Node, Scope, Variable},
 };
 use crate::{Context, Fields, Result, error::fail};
 
@@ -93,6 +93,14 @@ impl Expression {
     /// Returns the result if it is the same for all documents and not missing.
     pub fn as_constant(&self) -> Option<&Value> {
         self.root.constant()?.as_ref()
+    }
+
+    /// Returns the name of the top-level field that is the whole expression.
+    pub(crate) fn as_field(&self) -> Option<&Str> {
+        match &self.root {
+            Node::Field(Variable::Root, path) if path.len() == 1 => path.first(),
+            _ => None,
+        }
     }
 
     /// Returns the result for `document`, or `None` if it is missing.

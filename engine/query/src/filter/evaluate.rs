@@ -43,6 +43,21 @@ impl<'a> Matcher<'a> {
         Ok(if self.node(node, subject)? { self.position } else { None })
     }
 
+    /// Tests the values at `rest` below `top`, the value of the field with which a path begins. The
+    /// predicate is not [`Predicate::All`].
+    pub(crate) fn matches_below(
+        mut self,
+        top: Option<ValueRef<'_>>,
+        rest: &[Str],
+        predicate: &Predicate,
+    ) -> Result<bool> {
+        self.context.charge(1)?;
+        match top {
+            Some(value) => self.follow(value, rest, predicate),
+            None => self.test_missing(predicate),
+        }
+    }
+
     /// Takes each condition on a field for true that is not [known](super::Filter::may_match).
     pub(crate) fn may_match(
         self,

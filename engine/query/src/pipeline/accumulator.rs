@@ -7,6 +7,7 @@ use millpond_bson::{ArrayBuilder, ArrayRef, Document, StrRef, Value, ValueRef};
 use super::{options::parse_sort, ranking::Ranking};
 use crate::{
     Context, Error, Expression, Result, Sort,
+    batch::{Batch, Row},
     error::fail,
     expression::{
         statistics::{self, Deviation, FIRST_N, MEDIAN, MIN_N, PERCENTILE, Sum},
@@ -182,6 +183,31 @@ impl Accumulator {
                 Ok(())
             }
         }
+    }
+
+    /// Whether [`add_rows`](Self::add_rows) can replace [`add`](Self::add).
+    pub(super) fn takes_columns(&self) -> bool {
+        use Kind::{AddToSet, Average, Extreme, PartialSum, Sum};
+        matches!(self.kind, Sum | Average | PartialSum | Extreme(_) | AddToSet)
+            && (self.input.as_field().is_some() || self.input.as_constant().is_some())
+    }
+
+    /// Adds rows of a batch that has the field of the input.
+    pub(super) fn add_rows(
+        &self,
+        state: &mut State,
+        (batch, rows): (&Batch, &[Row]),
+        context: &Context,
+    ) -> Result<()> {
+        let column = self.input.as_field().and_then(|name| batch.column(name));
+        let constant = self.input.as_constant().map(Value::view);
+        let mut values = rows.iter().filter_map(|row| column.map_or(constant, |it| it.get(*row)));
+        if let State::Sum(sum) = state {
+            values.filter_map(ValueRef::as_number).for_each(|number| sum.add(number));
+            return Ok(());
+        }
+        let unread = Document::new();
+        values.try_for_each(|value| self.add_value(state, value, &unread, context))
     }
 
     fn add_value(

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     Context, Error, Expression, Fields, Result,
+    batch::{Batch, Row},
     error::fail,
     expression::{
         DIVISION_BY_ZERO, syntax,
@@ -21,6 +22,8 @@ use crate::{
 
 /// An estimate of how much of its state a group turns into its result in one step.
 const FINISHED_BYTES_PER_STEP: usize = 4;
+/// The most accumulators that take a whole batch in one step.
+const BATCH_FIELDS_MAX: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct Group {
@@ -135,18 +138,9 @@ impl Group {
         bytes_max: usize,
         context: &Context,
     ) -> Result<()> {
-        let (_, states) = match self.groups.entry(key) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => {
-                let mut states = Vec::with_capacity(self.fields.len());
-                for (_, accumulator) in &self.fields {
-                    states.push(accumulator.start(&id, context)?);
-                }
-                self.memory_bytes += group_bytes(entry.key(), &id, &states);
-                check_groups(self.memory_bytes, bytes_max, context)?;
-                entry.insert((id.detach(), states))
-            }
-        };
+        let states =
+            states_of(self.groups.entry(key), &id, &self.fields, &mut self.memory_bytes, context)?;
+        check_groups(self.memory_bytes, bytes_max, context)?;
         for (((_, accumulator), state), added) in
             self.fields.iter().zip(states).zip(&mut self.added)
         {
@@ -159,6 +153,49 @@ impl Group {
         }
         self.added.fill(0);
         Ok(())
+    }
+
+    /// Whether [`push_rows`](Self::push_rows) can take rows.
+    pub(super) fn takes_columns(&self) -> bool {
+        self.fields.len() <= BATCH_FIELDS_MAX
+            && self.fields.iter().all(|(_, it)| it.takes_columns())
+    }
+
+    /// Adds rows of a batch, whatever memory they need. Returns false, and does nothing, if they have
+    /// to be pushed as documents.
+    pub(super) fn push_rows(
+        &mut self,
+        batch: &Batch,
+        rows: &[Row],
+        context: &Context,
+    ) -> Result<bool> {
+        let mut fields = Fields::NONE;
+        self.id.expression.add_reads(&mut fields);
+        let keys = fields.names().and_then(|names| batch.select(names));
+        let Some(keys) = keys.filter(|_| self.takes_columns() && self.overflow.is_none()) else {
+            return Ok(false);
+        };
+        let parts = keys.partition(rows);
+        let firsts = keys.documents(&Vec::from_iter(parts.iter().map(|part| part[0])));
+        let id_of = |document| {
+            let id = self.id.evaluate(document, context)?;
+            entry_key(id.view(), context).map(|key| (key, id))
+        };
+        let Ok(ids) = firsts.iter().map(id_of).collect::<Result<Vec<_>>>() else {
+            return Ok(false);
+        };
+        context.uninterrupted(0, || {
+            for ((key, id), part) in ids.into_iter().zip(&parts) {
+                let bytes = &mut self.memory_bytes;
+                let states = states_of(self.groups.entry(key), &id, &self.fields, bytes, context)?;
+                for ((_, accumulator), state) in self.fields.iter().zip(states) {
+                    let other_bytes = *bytes - state.memory_bytes();
+                    accumulator.add_rows(state, (batch, part), context)?;
+                    *bytes = other_bytes + state.memory_bytes();
+                }
+            }
+            Ok(true)
+        })
     }
 
     pub(super) fn pull(&mut self, bytes_max: usize, context: &Context) -> Result<Option<Document>> {
@@ -197,6 +234,28 @@ impl Group {
     pub(super) fn memory_bytes(&self) -> usize {
         self.memory_bytes + self.overflow.as_ref().map_or(0, Overflow::memory_bytes)
     }
+}
+
+/// Returns the states of a group, which is added to `memory_bytes` if it is new.
+fn states_of<'a>(
+    group: Entry<'a, Vec<u8>, (Value, Vec<State>)>,
+    id: &Value,
+    fields: &[(Str, Accumulator)],
+    memory_bytes: &mut usize,
+    context: &Context,
+) -> Result<&'a mut [State]> {
+    let (_, states) = match group {
+        Entry::Occupied(entry) => entry.into_mut(),
+        Entry::Vacant(entry) => {
+            let mut states = Vec::with_capacity(fields.len());
+            for (_, accumulator) in fields {
+                states.push(accumulator.start(id, context)?);
+            }
+            *memory_bytes += group_bytes(entry.key(), id, &states);
+            entry.insert((id.detach(), states))
+        }
+    };
+    Ok(states)
 }
 
 fn check_groups(bytes: usize, bytes_max: usize, context: &Context) -> Result<()> {

@@ -243,7 +243,7 @@ impl LogicalStage {
             [Stage::Skip(_) | Stage::Limit(_) | Stage::Count(..)] => {}
             [Stage::Match(filter)] => filter.add_reads(fields),
             [Stage::Sort(sort, _)] => sort.add_reads(fields),
-            [Stage::Group(group)] => group.add_reads(fields),
+            [Stage::Group(group), ..] => group.add_reads(fields),
             [Stage::Unwind(unwind)] => unwind.paths().for_each(|path| fields.insert_path(path)),
             [Stage::Transform(Transform::Project(projection))] => projection.add_reads(fields),
             [Stage::Transform(Transform::Replace(root))] => root.add_reads(fields),
@@ -254,7 +254,8 @@ impl LogicalStage {
     /// Returns the fields that the input must have, if only `later` are read of the results.
     pub(super) fn input_fields(&self, later: Fields) -> Fields {
         let passes_fields = match &self.operators[..] {
-            [Stage::Count(..) | Stage::Group(_) | Stage::Transform(Transform::Replace(_))] => false,
+            [Stage::Count(..) | Stage::Transform(Transform::Replace(_))]
+            | [Stage::Group(_), ..] => false,
             [Stage::Transform(Transform::Project(projection))] => projection.keeps_others(),
             _ => true,
         };
@@ -338,4 +339,14 @@ pub(super) fn leading_sort(stages: &[LogicalStage]) -> Option<(&Sort, Option<u64
     let rest = &stages[leading_filters(stages)..];
     let [Stage::Sort(sort, _), later @ ..] = &rest.first()?.operators[..] else { return None };
     Some((sort, stage::demand(later.iter().chain(operators(&rest[1..])))))
+}
+
+/// Returns the fields that `stages` read, if they lead to a group or a count, and so do not depend on
+/// the order of the fields either.
+pub(super) fn grouped_fields(stages: &[LogicalStage]) -> Option<Fields> {
+    let groups =
+        |it: &LogicalStage| matches!(it.operators[..], [Stage::Group(_) | Stage::Count(..), ..]);
+    let stages = &stages[..=stages.iter().position(groups)?];
+    let fields = stages.iter().rfold(Fields::NONE, |later, stage| stage.input_fields(later));
+    (fields != Fields::ALL && stages.iter().all(|it| it.reads() != Fields::ALL)).then_some(fields)
 }

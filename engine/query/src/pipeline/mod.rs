@@ -50,13 +50,13 @@ use std::collections::VecDeque;
 use millpond_bson::{ArrayRef, DOCUMENT_BYTES_MAX, Document};
 
 pub use self::{
-    at_shard::ShardPipeline,
+    at_shard::{Remaining, ShardPipeline},
     change_stream::{ChangeStream, ImageMode},
     counts::{StageCounts, Work},
     logical::{IdSelection, LogicalPlan, LogicalStage, ScanPlan},
     outline::{Outline, PlanCounts},
     parse::Find,
-    physical::{Layout, MergeOrder, PhysicalPlan, ScanOrder, ShardStages},
+    physical::{Layout, MergeOrder, PhysicalPlan, ScanKind, ScanOrder, ShardStages},
     rules::Rules,
     sink::{Merge, Sink, Target, WhenMatched, WhenNotMatched},
     source::{CollStats, CurrentOp, ListLocalSessions, Source, User},
@@ -70,6 +70,7 @@ use self::{
 };
 use crate::{
     Context, Error, Result,
+    batch::{Batch, Row},
     error::fail,
     request::{Request, Requester, Response},
 };
@@ -255,6 +256,19 @@ impl Pipeline {
         }
     }
 
+    /// Gives rows to the first stage, after [`Step::NeedsInput`]. Returns false, and does nothing, if
+    /// they have to be [pushed](Self::push) as documents.
+    fn push_rows(&mut self, batch: &Batch, rows: &[Row]) -> Result<bool> {
+        self.with_stage(0, |stage, _, context| match stage {
+            Stage::Group(group) => group.push_rows(batch, rows, context),
+            Stage::Count(_, count) => {
+                *count += rows.len() as i64;
+                Ok(true)
+            }
+            _ => Ok(false),
+        })
+    }
+
     /// Marks the end of the input.
     pub fn finish(&mut self) {
         self.input.is_closed = true;
@@ -359,6 +373,11 @@ impl Pipeline {
     }
 
     fn deliver(&mut self, index: usize, document: Document) -> Result<()> {
+        if let (earlier, [Stage::Join(join), ..]) = self.stages.split_at_mut(index)
+            && earlier.iter().all(|stage| matches!(stage, Stage::Join(_)))
+        {
+            join.look_ahead(&self.input.queue, &self.context);
+        }
         let flow =
             self.with_stage(index, |stage, room, context| stage.push(&document, room, context));
         if flow.as_ref().is_err_and(Error::is_deferred) {

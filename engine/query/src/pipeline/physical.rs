@@ -23,12 +23,29 @@ pub struct Layout {
     pub order: ScanOrder,
     /// Whether a scan can meet a document twice. Only the router recognises that.
     pub repeats: bool,
+    /// What all of them scan.
+    pub kind: ScanKind,
+}
+
+/// What a scan reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScanKind {
+    /// The documents, by their `_id`.
+    Documents,
+    /// Secondary indexes.
+    Index,
+    /// A capped collection in the order of its inserts, or different things at different shards.
+    Other,
 }
 
 impl Layout {
     /// The layout of input that no shard reads.
-    pub const UNSTORED: Self =
-        Self { shards: 0, order: ScanOrder::Natural(Direction::Ascending), repeats: false };
+    pub const UNSTORED: Self = Self {
+        shards: 0,
+        order: ScanOrder::Natural(Direction::Ascending),
+        repeats: false,
+        kind: ScanKind::Other,
+    };
 }
 
 /// The order of a scan.

@@ -12,7 +12,7 @@ const WILDCARD: &str = "$**";
 const WEIGHT_MAX: i64 = 99_999;
 const WEIGHTS_MAX: usize = 1000;
 /// A key holds only this much of a term. Queries compare the whole term in the document.
-const KEY_TERM_BYTES_MAX: usize = 256;
+pub(super) const KEY_TERM_BYTES_MAX: usize = 256;
 /// The memory of a key in a set, besides its bytes.
 const KEY_OVERHEAD_BYTES: usize = 64;
 /// MongoDB's `CannotBuildIndexKeys`.

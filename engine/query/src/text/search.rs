@@ -6,7 +6,7 @@ use millpond_bson::{DocumentRef, ValueRef};
 
 use super::{
     analyzer::{Analyzer, Sensitivity},
-    index::{Passage, TextIndex, term_key},
+    index::{KEY_TERM_BYTES_MAX, Passage, TextIndex, term_key},
     query::{Query, clauses},
 };
 use crate::{Code, Context, Result, error::fail};
@@ -88,6 +88,15 @@ impl TextSearch {
     pub(crate) fn keys(&self, prefix: &[u8], context: &Context) -> Result<BTreeSet<Vec<u8>>> {
         context.reserve(self.terms.len().saturating_mul(TERM_OVERHEAD_BYTES + prefix.len()))?;
         Ok(self.terms.iter().map(|term| term_key(prefix, term)).collect())
+    }
+
+    /// Returns whether each document that has one of the [keys](Self::keys) matches.
+    pub(crate) fn is_decided_by_keys(&self) -> bool {
+        self.sensitivity == Sensitivity::default()
+            && self.excluded.is_empty()
+            && self.phrases.is_empty()
+            && self.excluded_phrases.is_empty()
+            && self.terms.iter().all(|term| term.len() + char::MAX_LEN_UTF8 <= KEY_TERM_BYTES_MAX)
     }
 
     /// Returns the score of a document, or `None` if it does not match.

@@ -30,6 +30,8 @@ use tokio::sync::Semaphore;
 enum CacheUse {
     /// Blocks are added to the cache and count as used.
     Fill,
+    /// As `Fill`, but a data block is added only if nothing must be evicted, and never counts as used.
+    Spare,
     /// Cached blocks are read, and the cache stays as it is.
     Peek,
     /// All blocks come from the disk.
@@ -54,6 +56,11 @@ impl Access {
     pub(crate) fn scan(direction: Direction, ahead_bytes_max: usize) -> Self {
         let ahead_bytes_max = ahead_bytes_max as u64;
         Self { direction, cache_use: CacheUse::Fill, ahead_bytes: 0, ahead_bytes_max, buffer: None }
+    }
+
+    pub(crate) fn bulk(direction: Direction, ahead_bytes: usize) -> Self {
+        let scan = Self::scan(direction, ahead_bytes);
+        Self { cache_use: CacheUse::Spare, ahead_bytes: scan.ahead_bytes_max, ..scan }
     }
 
     pub(crate) fn compaction(ahead_bytes_max: usize) -> Self {
@@ -189,17 +196,19 @@ impl TableReader {
         access: &mut Access,
     ) -> Result<Rc<Block>> {
         let address = Address { file_id: table.number, position: handle.position };
-        match self.cached(address, access).filter(|block| block.kind() == kind) {
+        match self.cached(address, kind, access).filter(|block| block.kind() == kind) {
             Some(block) => Ok(block),
             None => Box::pin(self.load(table, handle, kind, access)).await,
         }
     }
 
-    fn cached(&self, address: Address, access: &Access) -> Option<Rc<Block>> {
-        if access.cache_use != CacheUse::Fill {
-            return self.peek(address, access);
-        }
-        let (block, mut counters) = (self.cache().get(address), self.counters.borrow_mut());
+    fn cached(&self, address: Address, kind: Kind, access: &Access) -> Option<Rc<Block>> {
+        let block = match access.cache_use {
+            CacheUse::Peek | CacheUse::Bypass => return self.peek(address, access),
+            CacheUse::Spare if kind == Kind::Data => self.peek(address, access),
+            CacheUse::Spare | CacheUse::Fill => self.cache().get(address),
+        };
+        let mut counters = self.counters.borrow_mut();
         counters.cache_hits += u64::from(block.is_some());
         counters.cache_misses += u64::from(block.is_none());
         block
@@ -231,8 +240,10 @@ impl TableReader {
         let block =
             decode(table, address, kind, access.buffered(table, handle).unwrap_or_default())
                 .map_err(|error| self.locate(error, table, handle.position))?;
-        if access.cache_use == CacheUse::Fill {
-            self.cache().insert(address, Rc::clone(&block));
+        match access.cache_use {
+            CacheUse::Fill => self.cache().insert(address, Rc::clone(&block)),
+            CacheUse::Spare => self.cache().warm(address, Rc::clone(&block)),
+            CacheUse::Peek | CacheUse::Bypass => {}
         }
         Ok(block)
     }

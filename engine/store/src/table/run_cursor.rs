@@ -35,6 +35,17 @@ impl BlockCursor {
         self.block.entry(self.index)
     }
 
+    /// Returns the selected entry and those after it.
+    #[inline]
+    pub(crate) fn rest(&self) -> impl Iterator<Item = Entry<'_>> {
+        (self.index..self.block.len()).map(|index| self.block.entry(index))
+    }
+
+    /// Selects a later one of the [rest](Self::rest).
+    pub(crate) fn skip(&mut self, entries: usize) {
+        self.index += entries;
+    }
+
     /// Selects the first entry at or after `target`, or in reverse the last entry before it.
     /// Returns false, and stays, if the block has none.
     pub(crate) fn seek(&mut self, target: SortKey<'_>, direction: Direction) -> bool {

@@ -77,7 +77,7 @@ impl<'a> Output<'a> {
         let number = shared.allocate_table_number();
         self.created.push(number);
         let file = shared.disk.open(&table::file_name(number), Open::Create).await?;
-        let warm = Box::new(|address, block| shared.reader.cache().warm(address, block));
+        let warm = Box::new(|address, block| shared.reader.cache().warm(address, Rc::new(block)));
         let beyond = overlapping(self.next_level, key, key).start + OVERLAP_TABLES_MAX;
         self.open = Some(OpenTable {
             builder: TableBuilder::new(number, shared.config.block_bytes, warm),

@@ -5,7 +5,7 @@
 use super::{
     DIR, NODE, TREE,
     model::{Change, EXPIRY, Model, Shard},
-    random_bytes, scan_all,
+    random_bytes, scan_all, scan_through_cache,
 };
 use crate::{
     Batch, Direction, Incarnation, Progress, Result, Scan, Snapshot, Store, StoreConfig,
@@ -251,6 +251,7 @@ impl Workload {
             at: self.readable_time(incarnation),
             rows_max: self.rng.any(&[1, 7, 1000, 1000]),
             bytes_max: self.rng.any(&[1000, 1 << 20]),
+            is_bulk: self.rng.one_in(2),
             ..Scan::all(incarnation, self.random_tree())
         }
     }
@@ -258,6 +259,10 @@ impl Workload {
     async fn check_scan(&self, scan: Scan) -> Result<()> {
         let expected = self.shard(scan.incarnation, |shard| shard.scan(&scan));
         assert!(scan_all(&self.store, scan.clone()).await? == expected, "{scan:?}");
+        let whole = Scan { at: scan.at, ..Scan::all(scan.incarnation, scan.tree) };
+        let rows = self.shard(scan.incarnation, |shard| shard.scan(&whole));
+        let kept = scan_through_cache(&self.store, Scan { rows_max: 7, ..whole }).await?;
+        assert!(kept.into_iter().eq(rows.into_iter().map(|it| (it.key, it.value))), "{scan:?}");
         Ok(())
     }
 

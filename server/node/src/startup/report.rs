@@ -1,4 +1,4 @@
-//! Publishes a core's metrics once a second.
+//! Publishes a core's metrics once a second, and offers its idle memory to the stores.
 
 use crate::{
     Core, mesh,
@@ -50,6 +50,8 @@ pub fn start(core: &Rc<Core>, busy: fn(&Runtime) -> Nanos) {
                 (snapshot.lags, snapshot.topics_left_out) =
                     (lags, snapshot.topics_left_out + left_out);
             }
+            let idle_bytes = snapshot.memory_bytes_max.saturating_sub(snapshot.memory_bytes);
+            core.shards.set_idle_memory(idle_bytes as usize);
             core.shared.report(snapshot);
             if rt.core().0 == 0 {
                 core.shared.advance_history(core.record_ms());

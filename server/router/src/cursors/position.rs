@@ -10,7 +10,7 @@ use millpond_metadata::catalog::Collection;
 use millpond_query::{
     KeyRange,
     index::IndexId,
-    pipeline::{PhysicalPlan, ShardStages, Work},
+    pipeline::{PhysicalPlan, ScanKind, ShardStages, Work},
     plan::{Access, Leg, Seeks},
 };
 use millpond_resources::SeenIds;
@@ -128,6 +128,15 @@ impl Position {
     /// Whether the scan reads a secondary index.
     pub(crate) fn uses_index(&self) -> bool {
         self.index.is_some()
+    }
+
+    /// Returns what a scan that has not begun reads first.
+    pub(crate) fn kind(&self) -> ScanKind {
+        match (self.order, self.index) {
+            (Order::Keys, Some(_)) => ScanKind::Index,
+            (Order::Keys, None) => ScanKind::Documents,
+            _ => ScanKind::Other,
+        }
     }
 
     fn skip_finished_legs(&mut self) {

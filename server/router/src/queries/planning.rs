@@ -16,7 +16,7 @@ use millpond_bson::{Str, key::Direction};
 use millpond_metadata::catalog::ClusterVersion;
 use millpond_query::{
     Context, Sort,
-    pipeline::{Layout, LogicalPlan, ScanOrder},
+    pipeline::{Layout, LogicalPlan, ScanKind, ScanOrder},
     plan::Hint,
 };
 use millpond_shard::{Order, PlanRequest, key::ShardKey};
@@ -67,7 +67,9 @@ impl Queries<'_> {
         };
         let shards = query.cursor.positions().count();
         let repeats = query.cursor.positions().any(Position::repeats);
-        Ok((query, Layout { shards, order, repeats }))
+        let kinds = query.cursor.positions().map(Position::kind);
+        let kind = kinds.reduce(|a, b| if a == b { a } else { ScanKind::Other });
+        Ok((query, Layout { shards, order, repeats, kind: kind.unwrap_or(ScanKind::Other) }))
     }
 
     /// Makes a query of one shard that has not started follow the shard's plan.

@@ -91,11 +91,7 @@ impl Queries<'_> {
             return Ok(Counting::Totals(Computed { value, time, snapshot: None, permit: None }));
         }
         if find.limit.is_none()
-            && self
-                .metadata()
-                .collection(namespace)
-                .await?
-                .is_some_and(|found| found.shard_count() > 1)
+            && self.metadata().resolve(namespace).await?.is_some_and(|it| !it.is_view())
         {
             let stages = array![{ "$match": &find.filter }, { "$count": "n" }];
             let query =

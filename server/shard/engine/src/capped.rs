@@ -67,7 +67,7 @@ pub(crate) async fn scan(
             let (document, _memory) = shard.examine(&entry).await?;
             match filter.apply(shard, &document).await? {
                 Verdict::Match if entry.document.is_some() => {
-                    page.documents.push(shard.copy(&document));
+                    page.documents.push(shard.copy(document.view()));
                 }
                 Verdict::Match => page.documents.push(document),
                 Verdict::Mismatch => {}

@@ -18,6 +18,8 @@ const PAGE_ROWS_MAX: usize = 1024;
 const PAGE_BYTES_MAX: usize = 64 * 1024;
 /// Rows of the first page after a seek that has left most of a page unread.
 const SOUGHT_ROWS: usize = 4;
+/// Rows, read or expected, from which a scan evicts nothing from the store's cache.
+const BULK_ROWS: usize = 1000;
 
 /// A position in the documents of a shard.
 pub(crate) struct Cursor<'a> {
@@ -31,6 +33,7 @@ pub(crate) struct Cursor<'a> {
     /// Rows of a page beyond the expected ones. Pages grow, because most callers stop early.
     page_rows: usize,
     page_bytes: usize,
+    rows_read: usize,
     /// What remains: the rest of a page, and the ranges after it in the order of the scan.
     rows: vec::IntoIter<Row>,
     ranges: VecDeque<KeyRange>,
@@ -58,6 +61,7 @@ impl<'a> Cursor<'a> {
             rows_expected,
             page_rows: rows_expected.clamp(1, PAGE_ROWS_MAX),
             page_bytes: PAGE_BYTES_MAX,
+            rows_read: 0,
             rows: vec::IntoIter::default(),
             ranges: ranges.into(),
         }
@@ -123,7 +127,8 @@ impl<'a> Cursor<'a> {
         Ok(None)
     }
 
-    fn scan_of(&self, range: KeyRange) -> Scan {
+    /// Returns the request for the first page of a range.
+    pub(crate) fn scan_of(&self, range: KeyRange) -> Scan {
         let direction = match self.direction {
             Direction::Ascending => millpond_store::Direction::Forward,
             Direction::Descending => millpond_store::Direction::Reverse,
@@ -142,8 +147,11 @@ impl<'a> Cursor<'a> {
             0 => self.page_rows,
             expected => expected.min(PAGE_ROWS_MAX),
         };
+        // An index is scanned in many short ranges, and is what the cache is for.
+        scan.is_bulk = self.index.is_none() && self.rows_read + self.rows_expected >= BULK_ROWS;
         self.page_rows = (4 * self.page_rows).min(PAGE_ROWS_MAX);
         let page = self.storage.page(&scan).await?;
+        self.rows_read += page.rows.len();
         self.rows_expected = self.rows_expected.saturating_sub(page.rows.len());
         self.rows = page.rows.into_iter();
         let rest = page.resume.map(|key| boundary_after(&key, self.direction));

@@ -327,6 +327,9 @@ impl Directory {
         snapshot.shards_active += self.active.borrow().len() as u64;
         let store = self.store.stats();
         snapshot.memory_bytes += store.memory_bytes;
+        snapshot.column_bytes += store.derived_bytes;
+        snapshot.store_cache_hits += store.cache_hits;
+        snapshot.store_cache_misses += store.cache_misses;
         snapshot.store_syncs += store.syncs;
         snapshot.store_written_bytes += store.bytes_written;
         snapshot.store_read_bytes += store.bytes_read;
@@ -334,5 +337,10 @@ impl Directory {
         snapshot.store_flushes += store.flushes;
         snapshot.store_compactions += store.compactions;
         snapshot.store_stalls += store.write_stalls;
+    }
+
+    /// Offers the caches of the store memory that no other component uses at the moment.
+    pub(crate) fn set_idle_memory(&self, bytes: usize) {
+        self.store.set_idle_memory(bytes);
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     replica::Replica,
     workspace::Workspace,
 };
-use millpond_bson::{Document, ObjectId};
+use millpond_bson::{Document, DocumentRef, ObjectId};
 use millpond_partition::{NodeError, Partition};
 use millpond_query::{Context, index::IndexId};
 use millpond_resources::{
@@ -367,9 +367,9 @@ impl<'a> Execution<'a> {
     }
 
     /// Copies a document out of its page of the store.
-    pub(crate) fn copy(&self, document: &Document) -> Document {
+    pub(crate) fn copy(&self, document: DocumentRef<'_>) -> Document {
         self.resources.count(|counters| counters.copied += 1);
-        document.detach()
+        Document::from_trusted(document.as_bytes().to_vec())
     }
 
     /// Returns the document of a record, unless log compaction has removed it.

@@ -14,8 +14,9 @@
 //!
 //! Each layer uses only those listed after it:
 //! 1. [`requests`]: [`mod@write`] with [`candidates`], [`index_candidates`], [`index_check`] and
-//!    [`rules`]; [`read`] and [`reduce`]; [`changes`]; [`index_commands`]; [`close`]; [`commit`]
-//!    and [`local_commit`]; [`merge`] for the changes of other regions. They share [`versions`],
+//!    [`rules`]; [`read`] and [`reduce`], with [`batches`] of each [`row_group`]; [`changes`];
+//!    [`index_commands`]; [`close`]; [`commit`] and
+//!    [`local_commit`]; [`merge`] for the changes of other regions. They share [`versions`],
 //!    [`capped`], the [`planner`] and the [`sample`], the [`legs`] and their [`reader`] with
 //!    [`time_travel`], [`isolation`], the [`page_filter`] and an [`execution`].
 //! 2. The shards of a log directory: [`directory`], its background tasks, and its [`recent`]
@@ -26,6 +27,7 @@
 //!    [`plan_cache`]. [`failure`] converts errors.
 
 mod append;
+mod batches;
 mod candidates;
 mod capped;
 mod changes;
@@ -57,6 +59,7 @@ mod recent;
 mod reduce;
 mod replica;
 mod requests;
+mod row_group;
 mod rules;
 mod sample;
 mod shards;

@@ -24,6 +24,11 @@ const CLOCK_INTERVAL: u64 = 32;
 /// The copies in index entries that are tested in vain before a page stops testing them.
 const COPIES_TRIED: u32 = 32;
 
+/// Returns the documents that a page examines from its first match on.
+pub(crate) fn read_ahead(documents_max: u32) -> u64 {
+    (READ_AHEAD_FACTOR * u64::from(documents_max)).max(READ_AHEAD_MIN)
+}
+
 /// What becomes of a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
@@ -58,7 +63,7 @@ impl<'a> PageFilter<'a> {
         Self {
             deadline: if stages.is_some() { shard.rt().mono() + PAGE_NS } else { Nanos::MAX },
             stages,
-            read_ahead: (READ_AHEAD_FACTOR * u64::from(documents_max)).max(READ_AHEAD_MIN),
+            read_ahead: read_ahead(documents_max),
             evaluated: 0,
             before_match: None,
             is_late: false,

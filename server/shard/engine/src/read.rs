@@ -5,7 +5,7 @@
 //! prepared transactions. A later time must be closed first. [`isolation`] waits for both.
 
 use crate::{
-    capped,
+    batches, capped,
     execution::Execution,
     failure::{Result, of_partition, unavailable},
     isolation::{self, Scope},
@@ -26,12 +26,17 @@ use millpond_runtime::Rt;
 use millpond_shard::{
     CommitTime, Order, PlanRequest, Planned, ReadConcern, Response, Scan, Scanned, planning::Read,
 };
+use std::mem::take;
 
 /// Size at which a page ends, whatever the request allows.
 const PAGE_BYTES_MAX: usize = 16 << 20;
 /// Documents and bytes examined at which a page ends.
 const EXAMINED_MAX: u64 = 100_000;
 const EXAMINED_BYTES_MAX: usize = 64 << 20;
+/// A first page of fewer documents is read row by row, because it often ends long before a batch
+/// would. It examines at most [`FIRST_ROWS_MAX`].
+const BATCHED_DOCUMENTS_MIN: u32 = 16;
+const FIRST_ROWS_MAX: u64 = 256;
 
 /// Chooses the keys that the scans of a query read.
 pub(crate) async fn plan(shard: &Execution<'_>, request: PlanRequest) -> Result<Response> {
@@ -68,8 +73,8 @@ pub(crate) async fn plan(shard: &Execution<'_>, request: PlanRequest) -> Result<
 /// caller that keeps only some must copy them.
 pub(crate) async fn scan(
     shard: &Execution<'_>,
-    scan: Scan,
-    stages: Option<&mut Movable<ShardPipeline>>,
+    mut scan: Scan,
+    mut stages: Option<&mut Movable<ShardPipeline>>,
 ) -> Result<Scanned> {
     let scope = (scan.index.is_none() && scan.order == Order::Keys).then_some(&scan.ranges[..]);
     let (time, storage) = (read_time(shard, scan.concern, scope).await?, shard.replica.storage());
@@ -78,16 +83,26 @@ pub(crate) async fn scan(
         let _snapshot = storage.pin(time)?;
         return Box::pin(capped::scan(shard, &scan, stages, time)).await;
     }
-    let leg = Leg { seeks: scan.seeks, ..Leg::new(scan.index, scan.ranges) };
+    let takes_batches = stages.as_ref().is_some_and(|it| batches::can_serve(&scan, it));
+    let is_short = scan.resume_after.is_none() && scan.documents_max < BATCHED_DOCUMENTS_MIN;
+    let examined_max = if takes_batches && is_short { FIRST_ROWS_MAX } else { EXAMINED_MAX };
+    let leg = Leg { seeks: take(&mut scan.seeks), ..Leg::new(scan.index, take(&mut scan.ranges)) };
     let single = || Access { legs: vec![leg], direction: scan.direction, ..Access::default() };
-    let mut access = scan.merge.map_or_else(single, |merge| *merge);
+    let mut access = scan.merge.take().map_or_else(single, |merge| *merge);
     if let Some(key) = &scan.resume_after {
         access.skip_through(key).ok_or_else(|| unavailable("the position of a scan is invalid"))?;
     }
     let documents_max = scan.documents_max.max(1) as usize;
     let bytes_max = (scan.bytes_max as usize).clamp(1, PAGE_BYTES_MAX);
+    let batched = (takes_batches && !is_short).then(|| access.legs[0].ranges.first().cloned());
     // One more row shows whether the scan is finished.
     let mut legs = Legs::open(shard, access, time, documents_max + 1).await?;
+    if let Some((range, stages)) = batched.flatten().zip(stages.as_deref_mut())
+        && let Some(page) =
+            Box::pin(batches::scan(shard, (legs.reader(), range), &scan, stages)).await?
+    {
+        return Ok(Scanned { time, ..page });
+    }
     let (mut page, mut bytes, mut examined_bytes) = (Scanned { time, ..Scanned::default() }, 0, 0);
     let mut filter = PageFilter::new(shard, stages, scan.documents_max);
     let skips_rows = !filter.is_empty() || !legs.reader().returns_whole_pages();
@@ -120,7 +135,11 @@ pub(crate) async fn scan(
                 // saves a point read the copy.
                 let needs_copy =
                     skips_rows && entry.document.is_some() && !page.documents.is_empty();
-                page.documents.push(if needs_copy { shard.copy(&document) } else { document });
+                page.documents.push(if needs_copy {
+                    shard.copy(document.view())
+                } else {
+                    document
+                });
             }
         } else {
             filter.count(shard);
@@ -128,7 +147,7 @@ pub(crate) async fn scan(
         let is_full = page.documents.len() >= documents_max || bytes >= bytes_max;
         if is_full
             || filter.ends_page()
-            || page.examined.max(page.keys) >= EXAMINED_MAX
+            || page.examined.max(page.keys) >= examined_max
             || examined_bytes >= EXAMINED_BYTES_MAX
         {
             page.resume_after = (!legs.is_finished()).then(|| Bytes::copy_from_slice(&found.key));

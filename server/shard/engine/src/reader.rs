@@ -15,13 +15,13 @@ use crate::{
 use bytes::Bytes;
 use millpond_bson::{Document, key::Direction};
 use millpond_query::{
-    Code, Error,
+    Code, Error, KeyRange,
     index::Index,
     plan::{Leg, Seeks},
 };
 use millpond_runtime::{Offset, Rt};
 use millpond_shard::{CommitTime, entry::Entry};
-use millpond_store::Snapshot;
+use millpond_store::{Scan, Snapshot};
 use std::sync::Arc;
 
 /// Bounds the work of one request for an earlier time, after which many documents were inserted.
@@ -218,8 +218,19 @@ impl<'a> Reader<'a> {
             return Ok(Entry { offset, bytes, document: Some(document.detach()), position: None });
         }
         isolation::check_joined(self.shard)?;
-        let version = self.shard.replica.storage().get(&found.id, self.documents.time()).await?;
+        self.stored(&found.id).await
+    }
+
+    /// Returns the stored version of a document that the reader has found.
+    pub(crate) async fn stored(&self, id: &[u8]) -> Result<Entry> {
+        let version = self.shard.replica.storage().get(id, self.documents.time()).await?;
         version.ok_or_else(|| unavailable("an index entry has no document"))
+    }
+
+    /// Returns a scan of all keys of its tree, unless it reads other versions than the stored ones.
+    pub(crate) fn stored_scan(&self) -> Option<Scan> {
+        let is_plain = self.replaced.is_none() && self.shard.membership.get().is_none();
+        is_plain.then(|| self.cursor.scan_of(KeyRange::all()))
     }
 }
 

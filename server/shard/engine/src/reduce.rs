@@ -17,10 +17,12 @@ use millpond_shard::{ReadConcern, Scan, Scanned};
 /// Size of the plain pages that feed the stages.
 const INPUT_BYTES_MAX: u32 = 128 << 10;
 /// Plain pages, and documents examined, after which the page ends.
-const INPUTS_MAX: usize = 256;
-const EXAMINED_MAX: u64 = 100_000;
+const INPUTS_MAX: usize = 1024;
+const EXAMINED_MAX: u64 = 1 << 20;
 /// Memory of the stages at which the query fails. Their results must fit into one response.
 const STAGES_BYTES_MAX: usize = 17 << 20;
+/// Memory of a page that counts as part of its request, as that of a plain page does.
+const UNCHARGED_BYTES_MAX: usize = 2 << 20;
 
 /// Reads one page, and returns the results of the stages in place of its documents.
 pub(crate) async fn scan(
@@ -38,7 +40,7 @@ pub(crate) async fn scan(
         true => Box::pin(reduce(shard, scan, &mut stages)).await?,
         false => read::scan(shard, scan, Some(&mut stages)).await?,
     };
-    let stage_counts = stages.counts();
+    let stage_counts = stages.counts(page.documents.len());
     shard.resources.stages.borrow_mut().put(key, stages.into_inner());
     Ok(Scanned { stage_counts, ..page })
 }
@@ -54,15 +56,21 @@ async fn reduce(
     mut scan: Scan,
     stages: &mut Movable<ShardPipeline>,
 ) -> Result<Scanned> {
-    stages.rest().set_memory_limit(STAGES_BYTES_MAX);
-    let mut results =
-        Results { documents: Vec::new(), bytes: 0, charge: shard.host.query_memory() };
+    let mut results = Results {
+        documents: Vec::new(),
+        bytes: 0,
+        largest_input: 0,
+        charge: shard.host.query_memory(),
+    };
     let (mut page, held_max) = (Scanned::default(), scan.bytes_max.min(1 << 20) as usize);
     (scan.documents_max, scan.bytes_max) = (1024, scan.bytes_max.min(INPUT_BYTES_MAX));
     let deadline = shard.rt().mono() + PAGE_NS;
     for _ in 0..INPUTS_MAX {
         let mut input = read::scan(shard, scan.clone(), Some(stages)).await?;
-        input.documents.drain(..).for_each(|document| stages.rest().push(document));
+        for document in input.documents.drain(..) {
+            results.largest_input = results.largest_input.max(document.byte_len());
+            stages.rest().push(document);
+        }
         results.pull(shard, stages).await?;
         let (examined, keys) = (page.examined + input.examined, page.keys + input.keys);
         page = Scanned { examined, keys, ..input };
@@ -88,6 +96,8 @@ async fn reduce(
 struct Results {
     documents: Vec<Document>,
     bytes: usize,
+    /// The size of the largest document that the stages were given.
+    largest_input: usize,
     charge: Charge,
 }
 
@@ -98,8 +108,13 @@ impl Results {
         shard: &Execution<'_>,
         stages: &mut Movable<ShardPipeline>,
     ) -> Result<()> {
+        // A value is held as its key too, and the stages cannot spill it as a router does.
+        let large_bytes = 2 * self.largest_input;
+        stages.rest().set_memory_limit(STAGES_BYTES_MAX + large_bytes);
         loop {
-            self.charge.resize(stages.rest().memory_bytes() + self.bytes, Activity::Running)?;
+            let bytes = stages.rest().memory_bytes() + self.bytes;
+            let charged = bytes.saturating_sub(UNCHARGED_BYTES_MAX + large_bytes);
+            self.charge.resize(charged, Activity::Running)?;
             shard.rt().yield_if_needed().await;
             match shard.evaluator.apply(stages, &(), |all, ()| all.rest().step()).await? {
                 Step::Document(result) if self.bytes <= STAGES_BYTES_MAX => {

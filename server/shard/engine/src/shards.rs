@@ -53,6 +53,11 @@ impl Shards {
         &self.directories
     }
 
+    /// Offers the caches of the stores the part of the core's memory that is unused at the moment.
+    pub fn set_idle_memory(&self, bytes: usize) {
+        self.directories.iter().for_each(|it| it.set_idle_memory(bytes / self.directories.len()));
+    }
+
     /// Returns the metrics of the shards and their stores.
     #[must_use]
     pub fn snapshot(&self) -> DocumentSnapshot {

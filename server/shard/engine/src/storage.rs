@@ -111,6 +111,10 @@ impl Storage {
         })
     }
 
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
+    }
+
     /// The state after the applied records.
     pub(crate) fn state(&self) -> State {
         self.state.get()

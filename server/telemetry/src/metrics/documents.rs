@@ -13,6 +13,16 @@ pub struct DocumentSnapshot {
     pub copied: u64,
     /// Times that a shard has parsed the stages of a scan, because they were not in its cache.
     pub stages_parsed: u64,
+    /// Batches of columns that scans have made from stored rows.
+    pub batches_read: u64,
+    /// Batches that scans have found in the cache.
+    pub batches_cached: u64,
+    /// Memory of the cached batches, in bytes.
+    pub column_bytes: u64,
+    /// Blocks of tables that reads have found in the cache.
+    pub store_cache_hits: u64,
+    /// Blocks of tables that reads have not found in the cache.
+    pub store_cache_misses: u64,
     /// Records applied to the stores, also by followers and rebuilds.
     pub records_applied: u64,
     /// Prepared transactions that a shard had to complete, because their router did not.

@@ -89,6 +89,16 @@ def check_work(db):
     assert db.orders.distinct("device") == list(range(20)) and accesses() == before + 1
 
 
+def check_joins(db):
+    join = {"from": "orders", "localField": "tags", "foreignField": "total", "as": "found"}
+    stages = [{"$match": {"_id": {"$lt": 1000}}}, {"$lookup": join}, {"$project": {"tags": 1, "found.total": 1}}]
+    results = list(db.orders.aggregate(stages))
+    assert len(results) == 1000 and all(it["found"] == [{"total": it["tags"][1]}] for it in results)
+    explained = db.command("explain", {"aggregate": "orders", "pipeline": stages, "cursor": {}}, verbosity="executionStats")
+    subqueries = next(it["subqueries"] for it in explained["plan"]["atRouter"] if "$lookup" in it)
+    assert subqueries["count"] < 30 and subqueries["docsExamined"] == 1000, subqueries
+
+
 def check_sample(db):
     stages = [{"$sample": {"size": 4}}]
     explained = db.command("explain", {"aggregate": "orders", "pipeline": stages, "cursor": {}}, verbosity="executionStats")
@@ -109,6 +119,7 @@ for db in [client.whole, client.spread]:
     db.orders.insert_many(order(n, rng) for n in range(COUNT))
     db.command("createIndexes", "orders", indexes=[{"key": key, "name": f"i{at}"} for at, key in enumerate(INDEXES)])
     check_results(db.orders)
+    check_joins(db)
     with client.start_session() as session, session.start_transaction():
         added = {"device": 2, "total": -1, "due": -1, "tags": [-1]}
         db.orders.insert_one(order(COUNT + 7, rng) | added, session=session)

@@ -3,8 +3,10 @@
 //! A search is a subquery whose conditions lead as a `$match`, so that the caller can use an index.
 //! If the caller scans the collection instead, the next search loads it into a [`Table`]. A pipeline
 //! whose results never change is loaded at once. A table that outgrows its memory is given up.
+//!
+//! With an index and without stages, one subquery loads a table for the values of many searches.
 
-use std::{mem, ops::Range};
+use std::{collections::BTreeSet, mem, ops::Range};
 
 use millpond_bson::{Array, ArrayRef, Document, DocumentRef, Value, doc};
 
@@ -14,7 +16,10 @@ use super::{
     table::Table,
 };
 use crate::{
-    Context, Path, Result, dependencies::Uses, expression::writer::COPY_BYTES_PER_STEP,
+    Context, Path, Result,
+    dependencies::Uses,
+    expression::writer::{COPY_BYTES_PER_STEP, ENTRY_BYTES, entry_key},
+    fallible,
     request::Subquery,
 };
 
@@ -38,6 +43,11 @@ pub(super) struct Foreign {
     key: Option<Path>,
     cache: Cache,
     cache_bytes_max: usize,
+    /// The values that later searches will probably have, until a table is loaded for them.
+    expected: Vec<Value>,
+    /// The keys of the values for which the table has all matches; `None` if it has all documents.
+    loaded_keys: Option<BTreeSet<Vec<u8>>>,
+    loaded_keys_bytes: usize,
     /// The search that has not begun.
     search: Option<Search>,
     /// Whether the last search had a condition on `key`.
@@ -72,7 +82,31 @@ impl Foreign {
 
     fn new(nested: Nested, key: Option<Path>, cache: Cache, context: &Context) -> Self {
         let results = Results::new(context);
-        Self { nested, key, cache, cache_bytes_max: 0, search: None, was_keyed: false, results }
+        let (expected, loaded_keys, loaded_keys_bytes, cache_bytes_max) = Default::default();
+        Self {
+            nested,
+            key,
+            cache,
+            cache_bytes_max,
+            expected,
+            loaded_keys,
+            loaded_keys_bytes,
+            search: None,
+            was_keyed: false,
+            results,
+        }
+    }
+
+    /// Returns whether the next search would use [expected](Self::expect) values.
+    pub(super) fn searches_ahead(&self) -> bool {
+        !self.has_stages()
+            && !self.results.is_scan()
+            && (matches!(self.cache, Cache::Unneeded) || self.loaded_keys.is_some())
+    }
+
+    /// Announces the values of the searches after the next one.
+    pub(super) fn expect(&mut self, values: Vec<Value>) {
+        self.expected = values;
     }
 
     /// Returns whether the searches need variables.
@@ -102,7 +136,35 @@ impl Foreign {
         self.results.advance();
     }
 
+    /// Begins to load the matches of the search and of the expected values.
+    fn load_expected(&mut self, context: &Context) -> Result<()> {
+        let first = self.search.as_ref().and_then(|search| search.conditions.first());
+        let (Some(first), Cache::Unneeded | Cache::Loaded(_)) = (first, &self.cache) else {
+            return Ok(());
+        };
+        let (mut keys, mut values, mut bytes) = (BTreeSet::new(), Vec::new(), 0);
+        for value in first.values.iter().chain(&self.expected) {
+            let key = entry_key(value.view(), context)?;
+            bytes += ENTRY_BYTES + key.len();
+            values.extend(keys.insert(key).then(|| value.clone()));
+        }
+        let conditions = vec![Condition { path: first.path.clone(), values }];
+        self.results.open(self.subquery_for(&Search { conditions, variables: doc! {} }, context)?);
+        (self.cache, self.expected) = (Cache::Loading(Table::default()), Vec::new());
+        (self.loaded_keys, self.loaded_keys_bytes) = (Some(keys), bytes);
+        Ok(())
+    }
+
+    /// Returns whether the table has all matches of these values.
+    fn is_loaded_for(&self, values: &[Value], context: &Context) -> Result<bool> {
+        let Some(keys) = &self.loaded_keys else { return Ok(true) };
+        fallible::all(values, |value| Ok(keys.contains(&entry_key(value.view(), context)?)))
+    }
+
     fn load(&mut self, context: &Context) -> Result<()> {
+        if !self.expected.is_empty() {
+            self.load_expected(context)?;
+        }
         if let (Cache::Wanted, Some(search)) = (&self.cache, &self.search) {
             let subquery = match self.key {
                 Some(_) => Subquery { stages: Array::new(), ..self.nested.subquery(doc! {}) },
@@ -119,7 +181,7 @@ impl Foreign {
             table.insert(document, self.key.as_ref(), context)?;
             self.results.advance();
             if table.memory_bytes() > self.cache_bytes_max {
-                self.cache = Cache::Never;
+                (self.cache, self.loaded_keys, self.loaded_keys_bytes) = (Cache::Never, None, 0);
             }
         }
         Ok(())
@@ -129,7 +191,9 @@ impl Foreign {
         let Some(search) = &self.search else { return Ok(()) };
         let cached = match (&self.cache, search.conditions.first()) {
             (Cache::Loaded(table), _) if self.key.is_none() => Some(table.all(context)?),
-            (Cache::Loaded(table), Some(first)) if self.was_keyed => {
+            (Cache::Loaded(table), Some(first))
+                if self.was_keyed && self.is_loaded_for(&first.values, context)? =>
+            {
                 Some(table.find(&first.values, context)?)
             }
             _ => None,
@@ -188,7 +252,8 @@ impl Foreign {
         let search_bytes = self.search.as_ref().map_or(0, |Search { conditions, variables }| {
             variables.byte_len() + conditions.iter().map(Condition::memory_bytes).sum::<usize>()
         });
-        table_bytes + search_bytes + self.results.memory_bytes()
+        let expected_bytes = size_of_val(&self.expected[..]) + self.loaded_keys_bytes;
+        table_bytes + search_bytes + expected_bytes + self.results.memory_bytes()
     }
 }
 

@@ -1,5 +1,7 @@
 //! `$lookup`: matches by the equality of two fields, by a pipeline, or by both.
 
+use std::collections::VecDeque;
+
 use millpond_bson::{Document, Str, Value, ValueRef};
 
 use super::{
@@ -23,6 +25,10 @@ const OPTIONS: Signature = signature(&[
     optional("pipeline"),
 ]);
 
+/// The documents, and the memory of their values, that one subquery serves at most.
+const AHEAD_DOCUMENTS_MAX: usize = 256;
+const AHEAD_BYTES_MAX: usize = 64 << 10;
+
 #[derive(Debug)]
 pub(super) struct Lookup {
     /// The local and the foreign field.
@@ -32,6 +38,9 @@ pub(super) struct Lookup {
     values: Vec<Expression>,
     correlations: Vec<Correlation>,
     pub(super) foreign: Foreign,
+    /// The documents so far, and the number at which those of the last look ahead end.
+    started: usize,
+    foreseen: usize,
 }
 
 impl Lookup {
@@ -73,7 +82,27 @@ impl Lookup {
             let key = key.or(correlations.first().map(|first| &first.field));
             Foreign::correlated(nested, key.cloned(), context)
         };
-        Ok((Self { fields, names, values, correlations, foreign }, output))
+        Ok((Self { fields, names, values, correlations, foreign, started: 0, foreseen: 0 }, output))
+    }
+
+    /// Lets the next search also find the matches of later documents. It takes no more of them than
+    /// have been joined, because the query may end at any document.
+    pub(super) fn look_ahead(&mut self, later: &VecDeque<Document>, context: &Context) {
+        let is_due = self.started >= self.foreseen && self.foreign.searches_ahead();
+        let Some((local, _)) = self.fields.as_ref().filter(|_| is_due) else { return };
+        let (_evaluation, mut all, mut bytes) = (context.begin(), Vec::new(), 0);
+        self.foreseen = self.started + 1;
+        for document in later.iter().take(self.started.min(AHEAD_DOCUMENTS_MAX)) {
+            // An error is left to the search for that document.
+            let Ok(values) = values_of(document, local, context) else { break };
+            bytes += values.iter().map(|it| size_of::<Value>() + it.byte_len()).sum::<usize>();
+            if bytes > AHEAD_BYTES_MAX {
+                break;
+            }
+            all.extend(values);
+            self.foreseen += 1;
+        }
+        self.foreign.expect(all);
     }
 
     pub(super) fn start(
@@ -88,11 +117,7 @@ impl Lookup {
         }
         let mut conditions = Vec::new();
         if let Some((local, foreign)) = &self.fields {
-            let mut values = Vec::new();
-            local_values(document.into(), local.parts(), &mut values, context)?;
-            if values.is_empty() {
-                values.push(Value::Null);
-            }
+            let values = values_of(document, local, context)?;
             conditions.push(Condition { path: foreign.clone(), values });
         }
         conditions.extend(self.correlations.iter().filter_map(|it| it.condition(&own, context)));
@@ -102,8 +127,19 @@ impl Lookup {
             Document::new()
         };
         self.foreign.start(Search { conditions, variables }, bytes_max);
+        self.started += 1;
         Ok(())
     }
+}
+
+/// Returns the values by which a document is joined. There is at least one.
+fn values_of(document: &Document, local: &Path, context: &Context) -> Result<Vec<Value>> {
+    let mut values = Vec::new();
+    local_values(document.into(), local.parts(), &mut values, context)?;
+    if values.is_empty() {
+        values.push(Value::Null);
+    }
+    Ok(values)
 }
 
 fn parse_from(from: ValueRef<'_>) -> Result<&str> {

@@ -19,7 +19,7 @@ mod subquery;
 mod table;
 mod union;
 
-use std::mem;
+use std::{collections::VecDeque, mem};
 
 use millpond_bson::{Array, ArrayBuilder, Document, ValueRef};
 
@@ -102,6 +102,14 @@ impl Join {
     /// Returns the paths that the stage sets.
     pub(super) fn written_paths(&self) -> impl Iterator<Item = &Path> {
         [&self.output].into_iter().chain(self.unwind.iter().flat_map(|unwind| unwind.paths()))
+    }
+
+    /// Shows the documents that will probably be pushed after the next one, so that one subquery can
+    /// serve many.
+    pub(super) fn look_ahead(&mut self, later: &VecDeque<Document>, context: &Context) {
+        if let Matches::Lookup(lookup) = &mut self.matches {
+            lookup.look_ahead(later, context);
+        }
     }
 
     /// Starts the search for the matches of `document`. Its output is pulled.

@@ -23,7 +23,7 @@ use super::{
 use crate::{Context, Result};
 
 /// All rules, in the order in which they run.
-const RULES: [Rule; 15] = [
+const RULES: [Rule; 17] = [
     Rule("early_filters", Action::Text(filters::early_filters)),
     Rule("filters_past_renames", Action::Text(filters::filters_past_renames)),
     Rule("filters_before_sorts", Action::Text(filters::filters_before_sorts)),
@@ -36,9 +36,11 @@ const RULES: [Rule; 15] = [
     Rule("scan_distinct", Action::Scan(scan::scan_distinct)),
     Rule("scan_fields", Action::Scan(scan::scan_fields)),
     Rule("sort_by_scan", Action::Placement(placement::sort_by_scan)),
+    Rule("text_by_index", Action::Placement(placement::text_by_index)),
     Rule("groups_at_shards", Action::Placement(placement::groups_at_shards)),
     Rule("top_at_shards", Action::Placement(placement::top_at_shards)),
     Rule("filter_at_shard", Action::Placement(placement::filter_at_shard)),
+    Rule("fields_at_shard", Action::Placement(placement::fields_at_shard)),
 ];
 
 /// A name, which `explain` prints, and a function.

@@ -7,8 +7,10 @@ use millpond_bson::{Array, Document, Value, array, doc, json, key, key::Directio
 use super::*;
 use crate::{
     Effort, Fields, Pipeline,
+    batch::Batch,
     pipeline::{
-        LogicalStage, MergeOrder, Outline, ScanOrder, ShardPipeline, StageCounts, Step, Work,
+        LogicalStage, MergeOrder, Outline, Remaining, ScanKind, ScanOrder, ShardPipeline,
+        ShardStages, StageCounts, Step, Work,
     },
     request::{Page, Request, Response},
 };
@@ -26,7 +28,7 @@ fn list(text: &str) -> Array {
 fn context() -> Context {
     let mut context = Context::new(1000, Default::default(), 0);
     context.set_variable("v", Some(1.into()));
-    context
+    context.with_search_indexes(Some(vec![doc! {"key": {"c": "text"}}]))
 }
 
 /// What the shards of a test offer.
@@ -47,8 +49,10 @@ impl Cluster {
             _ => ScanOrder::Natural(Direction::Ascending),
         };
         let shards = if *plan.source() == Source::Collection { self.shards } else { 0 };
+        let is_indexed = order == ScanOrder::Sorted || plan.scan().filter.contains_key("$text");
+        let kind = if is_indexed { ScanKind::Index } else { ScanKind::Documents };
         let (ranges, layout) =
-            (plan.take_id_ranges(), Layout { shards, order, repeats: self.repeats });
+            (plan.take_id_ranges(), Layout { shards, order, repeats: self.repeats, kind });
         Ok(Planned { plan: rules.place(plan, layout, context)?, ranges, layout })
     }
 }
@@ -65,6 +69,11 @@ impl Planned {
         let scan = &self.plan.scan;
         let in_range = |it: &&Document| self.ranges.iter().any(|range| range.contains(&id_key(it)));
         let mut found: Vec<_> = stored.iter().filter(in_range).cloned().collect();
+        if scan.filter.contains_key("$text") {
+            found.retain(|it| {
+                it.get("c").and_then(|c| c.as_str()).is_some_and(|c| c.contains("pond"))
+            });
+        }
         if let Some(sort) = scan.sort.as_ref().filter(|_| !self.is_natural()) {
             found.sort_by_cached_key(|document| sort.key(document, context).expect("it has a key"));
         }
@@ -106,12 +115,8 @@ impl Planned {
                     merged.extend_from_slice(page);
                     continue;
                 };
-                let mut matches = Vec::new();
-                for document in page {
-                    matches.extend(stages.accepts(document)?.then(|| document.clone()));
-                }
-                let results = drain(stages.rest(), matches)?;
-                assert_eq!(stages.counts().last(), Some(&(results.len() as u64)));
+                let results = run_page(&mut stages, page, shard % 2 == 0)?;
+                assert_eq!(stages.counts(results.len()).last(), Some(&(results.len() as u64)));
                 merged.extend(results);
                 at_shard = Some(stages.restart().expect("the stages of a shard can run again"));
             }
@@ -131,6 +136,35 @@ impl Planned {
         }
         drain(&mut Pipeline::new(self.plan, context), merged)
     }
+}
+
+/// Returns the results of a shard's stages for a page, which has batches of up to 50 documents if it
+/// `uses_batches` and they can serve.
+fn run_page(
+    stages: &mut ShardPipeline,
+    page: &[Document],
+    uses_batches: bool,
+) -> Result<Vec<Document>> {
+    let (names, mut results) =
+        (stages.columns().filter(|_| uses_batches).map(<[_]>::to_vec), Vec::new());
+    for documents in page.chunks(50) {
+        let views = Vec::from_iter(documents.iter().map(Document::view));
+        let batch = names.as_ref().map(|names| Batch::of(names, &views));
+        let selected = batch.as_ref().and_then(|it| Some((it, stages.select(it, 0..views.len())?)));
+        stages.context().set_effort(Effort::Full);
+        match selected.map(|(batch, rows)| stages.take(batch, rows)).transpose()? {
+            Some(Remaining::Documents(all)) => results.extend(all),
+            Some(Remaining::Rows(rows)) => {
+                results.extend(rows.into_iter().map(|row| documents[usize::from(row)].clone()))
+            }
+            None => {
+                for document in documents {
+                    results.extend(stages.accepts(document)?.then(|| document.clone()));
+                }
+            }
+        }
+    }
+    drain(stages.rest(), results)
 }
 
 fn id_key(document: &Document) -> Vec<u8> {
@@ -194,7 +228,8 @@ fn golden_plans_are_current_and_cover_each_rule() {
 const DOCUMENTS: &str = r#"[
     {"a": 1, "b": [1, 2], "c": 1e16}, {"a": [1, 0], "b": {"c": 1}, "c": 0.5}, {},
     {"a": 0, "b": [{"c": 1}], "c": -1e16}, {"a": null, "b": 1, "c": "x"}, {"b": [], "a": 2},
-    {"a": 1, "b": 2, "c": 9223372036854775807}, {"c": 0.1, "a": "x", "b": [2, 2, 0]}]"#;
+    {"a": 1, "b": 2, "c": 9223372036854775807}, {"c": 0.1, "a": "x", "b": [2, 2, 0]},
+    {"c": "a pond"}, {"a": 1, "c": "mill pond"}]"#;
 
 const FILTERS: &str = r#"[
     {}, {"a": 1}, {"a": null, "b": 1}, {"_id": {"$lt": 9}}, {"_id": 3}, {"b.c": 1}, {"j.c": 1},
@@ -205,6 +240,7 @@ const FILTERS: &str = r#"[
     {"$expr": {"$and": [{"$gt": ["$_id", 1]}, {"$ne": ["$b", "$a"]}]}},
     {"$expr": {"$and": [{"$isNumber": "$a"}, {"$add": ["$a", 1]}]}, "b": {"$ne": 1}},
     {"$expr": {"$gt": [{"$bsonSize": "$$ROOT"}, 30]}}, {"$jsonSchema": {"required": ["c"]}},
+    {"$text": {"$search": "ponds"}, "a": {"$ne": 1}}, {"$text": {"$search": "pond -mill"}},
     {"$expr": {"$lt": ["$$NOW", {"$date": {"$numberLong": "1"}}]}},
     {"$expr": {"$gt": [{"$dateAdd": {"startDate": "$$NOW", "unit": "second", "amount": 1}},
         {"$date": {"$numberLong": "1500"}}]}}]"#;
@@ -341,4 +377,81 @@ fn nested_pipeline_is_sent_with_its_conditions_first() {
     let Some((_, Request::Query(subquery))) = pipeline.take_request() else { panic!("no query") };
     let first = doc! {"$match": {"$and": [{"a": {"$eq": 5}}, {"$expr": own}]}};
     assert_eq!(subquery.stages, array![first, {"$set": {"b": 1}}, {"$match": {"$expr": other}}]);
+}
+
+/// Values of which a column takes several kinds, so that typed and mixed columns both occur.
+const KINDS_OF_VALUES: &str = r#"[
+    [0, 1, 2, -3, 2147483647], [0.5, -0.0, 1.0, 1e300, {"$numberDouble": "-Infinity"}], [null],
+    [{"$numberLong": "1"}, {"$numberLong": "9007199254740992"}], [{"$numberDouble": "NaN"}],
+    [{"$numberLong": "9007199254740993"}, {"$numberDecimal": "1"}], ["", "x", "X", "xy"],
+    [{"$date": {"$numberLong": "1"}}, {"$date": {"$numberLong": "-2"}}],
+    [[], [1, "x"], [null], [{"n": 1}, {"n": [0, 2]}], {"n": 1}, {"n": null}, {}],
+    [true, {"$undefined": true}, {"$minKey": 1}, {"$maxKey": 1}]]"#;
+
+#[test]
+fn batches_give_the_results_of_single_rows() {
+    let (kinds, random) = (list(KINDS_OF_VALUES), Context::new(0, Default::default(), 49));
+    let kinds = Vec::from_iter(kinds.iter().filter_map(|it| it.as_array()).map(Vec::from_iter));
+    let below = |count: usize| random.random() as usize % count;
+    let value_of = |kind: usize| kinds[kind][below(kinds[kind].len())];
+    let value = || value_of(below(kinds.len()));
+    let path = || ["a", "b", "c", "a", "b", "a.n", "b.0"][below(7)];
+    let field = || format!("${}", path());
+    let condition = || match below(9) {
+        0 => doc! {(path()): {"$in": [value(), value()]}},
+        1 => doc! {(path()): {"$exists": below(2) == 0}},
+        2 => doc! {(path()): {"$type": "number"}},
+        3 => doc! {"$expr": {"$lt": [field(), field()]}},
+        _ => doc! {(path()): {(["$eq", "$ne", "$lt", "$lte", "$gt", "$gte"][below(6)]): value()}},
+    };
+    let (mut compared, mut with_results) = (0, 0);
+    for _ in 0..400 {
+        let mixes =
+            ["a", "b", "c"].map(|name| (name, [0; 3].map(|_| below(kinds.len()).min(below(12)))));
+        let document = |id: i32| {
+            let fields = mixes
+                .iter()
+                .filter(|_| below(6) > 0)
+                .map(|(name, mix)| (*name, value_of(mix[below(3)])));
+            [("_id", id.into())].into_iter().chain(fields).collect()
+        };
+        let page = Vec::<Document>::from_iter((0..120).map(document));
+        for _ in 0..25 {
+            let logic = ["$and", "$or", "$nor"][below(3)];
+            let filter = [doc! {}, condition(), doc! {(logic): [condition(), condition()]}]
+                [below(3)]
+            .clone();
+            let id = [Value::Null, field().into(), doc! {"x": field(), "y": field()}.into()]
+                [below(3)]
+            .clone();
+            let operator = ["$sum", "$avg", "$min", "$max", "$addToSet"][below(5)];
+            let order = |name| (name, 1 - 2 * below(2) as i32);
+            let sort =
+                Document::from_iter([path(), "_id"].into_iter().take(1 + below(2)).map(order));
+            let rest = match below(4) {
+                0 => vec![],
+                1 => vec![
+                    doc! {"$group": {"_id": id, "n": {"$count": {}}, "v": {(operator): field()}}},
+                ],
+                2 => vec![doc! {"$sort": sort}, doc! {"$limit": 1 + below(60) as i32}],
+                _ => vec![doc! {"$count": "n"}],
+            };
+            let stages = [doc! {"$match": filter}].into_iter().chain(rest).collect();
+            let collation = (below(5) == 0).then(|| doc! {"locale": "en", "strength": 2});
+            let request = ShardStages { stages, collation, now_ms: 0 };
+            let run = |uses_batches| {
+                run_page(&mut ShardPipeline::parse(&request, Effort::Full)?, &page, uses_batches)
+            };
+            let Ok(expected) = run(false) else { continue };
+            let (found, context) = (run(true).expect("batches do not fail"), context());
+            // Of equal values, such as 1 and 1.0, a group may keep any.
+            let context = context.with_collator(
+                request.collation.as_ref().and_then(|it| crate::Collator::parse(it).ok()?),
+            );
+            let keys = |all: &[Document]| Vec::from_iter(all.iter().map(|it| context.key(it)));
+            assert!(keys(&found) == keys(&expected), "{request:?}: {found:?} for {expected:?}");
+            (compared, with_results) = (compared + 1, with_results + u32::from(!found.is_empty()));
+        }
+    }
+    assert!(compared > 9000 && with_results > 6000, "{compared} {with_results}");
 }
