@@ -23,6 +23,7 @@
 //! | `vector` | vector indexes and `$vectorSearch` |
 //! | `index` | specifications of indexes, and the keys of a document |
 //! | `plan` | the indexes and keys that a query can read |
+//! | `shape` | a command without its values, and the index that would serve it |
 //! | `pipeline` | aggregation stages; the plan of a query, and its rules |
 //! | `update` | replacements, update operators, pipeline updates, upserts |
 
@@ -46,6 +47,7 @@ pub mod plan;
 mod projection;
 pub mod request;
 mod resume_token;
+pub mod shape;
 mod sort;
 mod storage;
 #[cfg(test)]
