@@ -5,6 +5,7 @@ use crate::{
     error::{Effect, Error, Result},
     metadata::endpoint_name,
 };
+use bytes::Bytes;
 use millpond_wire::messages::{
     Endpoint, GroupLag, Kind, NodeActivity, NodeActivityReply, Sample, TopicRate,
 };
@@ -21,6 +22,33 @@ pub struct Activity {
     pub nodes: BTreeMap<u64, NodeActivityReply>,
     /// The other nodes, each with its error.
     pub missing: BTreeMap<u64, Error>,
+}
+
+/// The slow commands of one shape on one collection. The numbers are sums over them.
+#[derive(Clone, Debug, Default)]
+pub struct SlowQuery {
+    /// The database and the collection.
+    pub namespace: String,
+    /// The query as BSON, with types in place of values.
+    pub shape: Bytes,
+    /// The plan of the latest command that had one.
+    pub plan: String,
+    /// The key pattern of an index that would help, as BSON; or empty.
+    pub proposed_index: Bytes,
+    /// Commands. Each `getMore` counts.
+    pub count: u64,
+    /// Their duration, in milliseconds.
+    pub total_ms: u64,
+    /// The duration of the longest, in milliseconds.
+    pub longest_ms: u64,
+    /// The end of the latest, in milliseconds since 1970.
+    pub latest_time_ms: i64,
+    /// Index entries read.
+    pub keys_examined: u64,
+    /// Documents read.
+    pub documents_examined: u64,
+    /// Documents returned, counted or matched.
+    pub returned: u64,
 }
 
 impl Client {
@@ -124,6 +152,38 @@ impl Activity {
         let mut lags = Vec::from_iter(self.nodes.values().flat_map(|node| node.lags.clone()));
         lags.sort_by_key(|lag| Reverse(lag.records));
         lags
+    }
+
+    /// Returns the slow commands that have a query by shape, those with the most time first.
+    #[must_use]
+    pub fn slow_queries(&self) -> Vec<SlowQuery> {
+        let mut all =
+            Vec::from_iter(self.nodes.values().flat_map(|it| it.slow_commands.iter().rev()));
+        all.sort_by_key(|command| command.time_ms);
+        let mut shapes = BTreeMap::new();
+        for it in all.into_iter().filter(|it| !it.shape.is_empty()) {
+            let query = shapes.entry((&it.namespace, &it.shape)).or_insert_with(|| SlowQuery {
+                namespace: it.namespace.clone(),
+                shape: it.shape.clone(),
+                ..SlowQuery::default()
+            });
+            if !it.plan.is_empty() {
+                query.plan.clone_from(&it.plan);
+            }
+            if !it.proposed_index.is_empty() {
+                query.proposed_index.clone_from(&it.proposed_index);
+            }
+            query.count += 1;
+            query.total_ms += it.duration_ms;
+            query.longest_ms = query.longest_ms.max(it.duration_ms);
+            query.latest_time_ms = it.time_ms;
+            query.keys_examined += it.keys_examined;
+            query.documents_examined += it.documents_examined;
+            query.returned += it.returned;
+        }
+        let mut queries = Vec::from_iter(shapes.into_values());
+        queries.sort_by_key(|query| Reverse(query.total_ms));
+        queries
     }
 }
 

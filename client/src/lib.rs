@@ -46,7 +46,7 @@ pub mod producer;
 pub mod replay;
 mod tls;
 
-pub use activity::Activity;
+pub use activity::{Activity, SlowQuery};
 pub use admin::{Admin, FoundOffset, NewTopic, OffsetSpec, setting};
 /// The types and macros of documents, in the version that [`Collection`] uses.
 pub use bson;

@@ -4,7 +4,7 @@ use crate::{
     COMMAND_BYTES_MAX, STATEMENTS_MAX, ensure,
     fields::{COMMON, FIELDS_MAX, Fields},
 };
-use millpond_bson::{Document, DocumentBuilder, StrRef, ValueRef};
+use millpond_bson::{Document, DocumentBuilder, DocumentRef, StrRef, ValueRef};
 use millpond_query::{Code, Error, Result};
 use std::sync::Arc;
 
@@ -98,6 +98,16 @@ impl Request {
         batches
             .filter_map(|(_, field)| self.sequence(field).map(<[_]>::len).or_else(|| inline(field)))
             .sum()
+    }
+
+    /// Returns the first statement of a write, and the name of the field that lists it.
+    pub fn first_statement(&self) -> Option<(&'static str, DocumentRef<'_>)> {
+        let (_, field) = BATCHES.into_iter().find(|(command, _)| *command == self.name())?;
+        let statement = match self.sequence(field) {
+            Some(documents) => documents.first()?.view(),
+            None => self.body.get(field)?.as_array()?.get(0)?.as_document()?,
+        };
+        Some((field, statement))
     }
 
     /// Returns the command without its document sequences.

@@ -4,7 +4,10 @@ use crate::{addresses::Addresses, watch::Watch};
 use millpond_metadata::catalog::DiskGeneration;
 use millpond_resources::evaluator::Turn;
 use millpond_router::TransactionTable;
-use millpond_telemetry::metrics::{CoreSnapshot, History};
+use millpond_telemetry::{
+    metrics::{CoreSnapshot, History},
+    profiler::Profiler,
+};
 use std::{
     fmt,
     sync::{
@@ -135,6 +138,8 @@ pub struct Shared {
     start: AtomicU64,
     /// Addresses of the other nodes by their names.
     pub addresses: Addresses,
+    /// The profile and the query statistics. Commands lock them only while they are switched on.
+    pub profiler: Profiler,
     foreign_contact: Mutex<Option<ForeignContact>>,
     /// Unlike the other locks, this is awaited, and held for as long as an evaluation takes.
     pub(crate) evaluation_turn: Turn,
@@ -163,6 +168,7 @@ impl Shared {
             disk_generation: AtomicU64::new(0),
             start: AtomicU64::new(0),
             addresses: Addresses::default(),
+            profiler: Profiler::default(),
             evaluation_turn: Turn::default(),
             foreign_contact: Mutex::default(),
         }

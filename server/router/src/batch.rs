@@ -2,7 +2,7 @@
 
 use millpond_bson::Document;
 use millpond_resources::MemoryPermit;
-use millpond_shard::CommitTime;
+use millpond_shard::{CommitTime, Examined};
 
 /// Results of a query.
 #[derive(Debug, Default)]
@@ -20,6 +20,12 @@ pub struct Batch {
     pub foreign: Vec<String>,
     /// For a change stream: the position behind this batch.
     pub resume_token: Option<Document>,
+    /// For a `getMore`: the description with which its cursor was opened.
+    pub origin: Option<Document>,
+    /// For a `getMore`: what it has read. Earlier releases send none.
+    pub examined: Option<Examined>,
+    /// Whether this is a `getMore` of a cursor that waits for new documents.
+    pub awaits_data: bool,
     /// Memory of the documents, to be held until the response is sent.
     pub permit: Option<MemoryPermit>,
 }

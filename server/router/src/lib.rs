@@ -71,7 +71,7 @@ pub use statistics::{
     Statistics,
     inspect::{IdleCursor, LinkCounts},
 };
-pub use target::{SYSTEM_VIEWS, Target};
+pub use target::{SYSTEM_PROFILE, SYSTEM_VIEWS, Target};
 pub use transaction::{Presence, Transaction, TransactionTable};
 pub use transactions::{
     Transactions,

@@ -117,7 +117,10 @@ proto_enums! {
 }
 
 proto_structs! {
-    Batch { 1: cursor, 2: time, 3: snapshot, 4: documents, 5: foreign, 6: resume_token; permit }
+    Batch {
+        1: cursor, 2: time, 3: snapshot, 4: documents, 5: foreign, 6: resume_token, 7: origin,
+        8: examined, 9: awaits_data; permit
+    }
     Sent { 1: topic_id, 2: generation, 3: closure }
     GetMore { 1: id, 2: owner, 3: documents_max, 4: bytes_max, 5: time_left, 6: wait }
     Owner { 1: user, 2: session, 3: namespace }

@@ -8,8 +8,8 @@ use crate::{
 use millpond_metadata::security::fingerprint;
 use millpond_resources::Charge;
 use millpond_runtime::{Nanos, NodeId, Rt, rt::timeout};
-use millpond_shard::{CommitTime, SessionId, TransactionId, time::FUTURE_MS_MAX};
-use std::{rc::Rc, sync::Arc, time::Duration};
+use millpond_shard::{CommitTime, Examined, SessionId, TransactionId, time::FUTURE_MS_MAX};
+use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};
 
 /// The client for which a command executes.
 #[derive(Clone, Debug, Default)]
@@ -24,6 +24,8 @@ pub struct Caller {
     pub bypasses_validation: bool,
     /// The transaction that the command belongs to: see [`crate::Step::caller`].
     pub transaction: Option<Arc<Transaction>>,
+    /// What the shards have read for the command so far. A clone counts on its own.
+    pub examined: RefCell<Examined>,
 }
 
 impl Caller {

@@ -10,6 +10,7 @@ use millpond_bson::{Document, Timestamp};
 use millpond_query::{Code, Collator, Context, Path, bind_variables, pipeline::Rules, plan::Hints};
 use millpond_runtime::Rt;
 use millpond_shard::ReadConcern;
+use std::sync::Arc;
 
 /// Options of every read.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +35,8 @@ pub struct ReadOptions {
     pub forbids_disk_use: bool,
     /// The enclosing pipeline, if this is a subquery.
     pub enclosing: Option<Enclosing>,
+    /// The documents of `system.profile`, the oldest first. Only the protocol knows them.
+    pub profile: Option<Arc<[Document]>>,
 }
 
 /// What a subquery takes from the context of the enclosing pipeline.

@@ -13,7 +13,7 @@ use crate::{
 };
 use millpond_calls::Destination;
 use millpond_metadata::catalog::{Hosting, Partition};
-use millpond_query::Code;
+use millpond_query::{Code, plan::PlanSummary};
 use millpond_runtime::{GroupId, NodeId};
 use millpond_shard::{
     CommitTime, Error as ShardError, ErrorKind, Malformed, Operation, ReadConcern, Request,
@@ -233,6 +233,13 @@ impl Shards<'_> {
             cluster_time: self.cluster().cluster_time(),
             membership,
         };
+        if let Operation::Scan(scan) = &request.operation
+            && scan.index.is_none()
+        {
+            // A query by `_id` requests no plan.
+            let plan = &mut self.caller.examined.borrow_mut().plan;
+            plan.get_or_insert_with(|| PlanSummary::of_ids(&scan.ranges));
+        }
         let is_write = matches!(request.operation, Operation::Write(_));
         let response = if is_write && self.cluster().has_foreign_home(id) {
             self.cluster().write_at_home(id, request).await?
@@ -257,7 +264,20 @@ impl Shards<'_> {
             Response::Transaction(Status::Prepared(time, _) | Status::Committed(time)) => *time,
             Response::Transaction(_) | Response::Offset(_) => CommitTime::default(),
         });
+        self.count_reads(&response);
         Ok(response)
+    }
+
+    fn count_reads(self, response: &Response) {
+        let mut examined = self.caller.examined.borrow_mut();
+        match response {
+            Response::Scanned(page) => examined.count(page.keys, page.examined),
+            Response::Written(written) => written.examined.iter().for_each(|it| examined.add(it)),
+            Response::Planned(planned) => {
+                examined.plan.get_or_insert_with(|| PlanSummary::of(&planned.access));
+            }
+            _ => {}
+        }
     }
 
     /// Returns a time that follows every acknowledged write to these shards.

@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 /// The name under which the views of a database can be read.
 pub const SYSTEM_VIEWS: &str = "system.views";
+/// The name under which the profiled commands of a database can be read.
+pub const SYSTEM_PROFILE: &str = "system.profile";
 /// The list of the sharded collections, which tools read.
 pub(crate) const SHARDED_LIST: &str = "config.collections";
 
@@ -23,7 +25,8 @@ pub struct Target {
 
 /// Whether the documents under a name are computed, so that no shard has them.
 pub(crate) fn is_computed(namespace: &Namespace, target: Option<&Target>) -> bool {
-    let is_list = namespace.collection() == SYSTEM_VIEWS || namespace.as_str() == SHARDED_LIST;
+    let is_list = matches!(namespace.collection(), SYSTEM_VIEWS | SYSTEM_PROFILE)
+        || namespace.as_str() == SHARDED_LIST;
     target.map_or(is_list, Target::is_view)
 }
 

@@ -67,6 +67,8 @@ pub use request::{
     Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadChanges, ReadConcern,
     Request, Scan, ShardId, Statement, Step, Write,
 };
-pub use response::{Changed, Changes, Offer, Outcome, Planned, Response, Scanned, Totals, Written};
+pub use response::{
+    Changed, Changes, Examined, Offer, Outcome, Planned, Response, Scanned, Totals, Written,
+};
 pub use time::{CommitTime, HybridClock};
 pub use transaction::{SessionId, TransactionId};

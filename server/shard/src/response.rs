@@ -10,7 +10,7 @@ use crate::{
 };
 use bytes::Bytes;
 use millpond_bson::{Document, Value};
-use millpond_query::plan::Access;
+use millpond_query::plan::{Access, PlanSummary};
 use millpond_runtime::Offset;
 
 /// The response to a [`crate::Request`].
@@ -43,6 +43,35 @@ pub struct Written {
     pub time: CommitTime,
     /// Set for a write in a transaction.
     pub joined: Option<Joined>,
+    /// What its updates and deletes have read. Earlier releases send none.
+    pub examined: Option<Examined>,
+}
+
+/// What a command or a request has read to find its documents.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Examined {
+    /// Index entries.
+    pub keys: u64,
+    /// Documents, whether or not they matched.
+    pub documents: u64,
+    /// The first of its plans.
+    pub plan: Option<PlanSummary>,
+}
+
+impl Examined {
+    /// Adds further reads.
+    pub fn count(&mut self, keys: u64, documents: u64) {
+        self.keys = self.keys.saturating_add(keys);
+        self.documents = self.documents.saturating_add(documents);
+    }
+
+    /// Adds the reads of a later request.
+    pub fn add(&mut self, later: &Self) {
+        self.count(later.keys, later.documents);
+        if self.plan.is_none() {
+            self.plan.clone_from(&later.plan);
+        }
+    }
 }
 
 /// The result of one statement.

@@ -18,7 +18,9 @@ use crate::{
         Action, Ballot, Image, Modify, Operation, Order, PlanRequest, ReadChanges, ReadConcern,
         Request, Scan, ShardId, Statement, Step, Write,
     },
-    response::{Changed, Changes, Offer, Outcome, Planned, Response, Scanned, Totals, Written},
+    response::{
+        Changed, Changes, Examined, Offer, Outcome, Planned, Response, Scanned, Totals, Written,
+    },
     shipping::Shipped,
     transaction::{
         Command, Event, Events, GroupOffset, Joined, Manifest, Membership, Outputs, Publisher,
@@ -32,7 +34,7 @@ use millpond_query::{
     Code, Error as QueryError, KeyRange,
     index::IndexId,
     pipeline::ShardStages,
-    plan::{Access, FieldKeys, Hint, Hints, IndexFilter, Leg, Seeks},
+    plan::{Access, FieldKeys, Hint, Hints, IndexFilter, Leg, PlanSummary, Seeks},
 };
 
 // Requests.
@@ -88,7 +90,8 @@ proto_enums! {
 }
 
 proto_structs! {
-    Written { 1: time, 2: joined, 3: outcomes }
+    Written { 1: time, 2: joined, 3: outcomes, 4: examined }
+    Examined { 1: keys, 2: documents, 3: plan }
     Outcome { 1: count, 2: modified, 3: upserted, 4: document, 5: error, 6: offer }
     Scanned { 1: time, 2: examined, 3: keys, 4: resume_after, 5: documents, 6: stage_counts }
     Totals { 1: documents, 2: bytes }
@@ -96,6 +99,9 @@ proto_structs! {
 
 // Plans, indexes and changes.
 proto_enums! {
+    PlanSummary {
+        1 => Nothing, 2 => IdLookup, 3 => IdRanges, 4 => Indexes(1: patterns), 5 => CollectionScan,
+    }
     Hint { 1 => Natural(1: direction), 2 => Name(1: name), 3 => Pattern(1: key) }
     IndexCommand {
         1 => List, 2 => Create(1: specs), 3 => Resume, 4 => Drop(1: names),
@@ -116,7 +122,10 @@ proto_structs! {
     }
     Planned { 1: time, 2: access, 3: plans }
     Hints { 1: hint, 2: min, 3: max }
-    Access { 1: legs, 2: direction, 3: is_sorted, 4: is_covered, 5: repeats, 6: merge, 7: covers_filter }
+    Access {
+        1: legs, 2: direction, 3: is_sorted, 4: is_covered, 5: repeats, 6: merge, 7: covers_filter,
+        8: key_patterns,
+    }
     Leg { 1: index, 2: ranges, 3: seeks, 4: prefix_bytes }
     Seeks { 1: fields, 2: distinct_fields }
     FieldKeys { 1: direction, 2: ranges }

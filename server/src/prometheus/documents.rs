@@ -10,6 +10,8 @@ const COUNTERS: &[Column] = &[
     ("documents_examined", "Documents examined by reads and writes", |c| c.documents.examined),
     ("batches_read", "Batches of columns made from stored rows", |c| c.documents.batches_read),
     ("batches_cached", "Batches of columns found in the cache", |c| c.documents.batches_cached),
+    ("slow_commands", "Commands on documents that took slowms or longer", |c| c.slow_commands),
+    ("collection_scans", "Commands whose plan was a collection scan", |c| c.collection_scans),
     ("transactions_recovered", "Commits that shards completed for a failed or slow node", |c| {
         c.documents.transactions_recovered
     }),

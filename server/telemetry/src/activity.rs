@@ -3,14 +3,13 @@
 //!
 //! Nothing here is needed to execute a command, and all of it is lost with the process.
 
-mod recent;
 mod usage;
 
 pub use usage::{Class, Latencies, Tally, Usage};
 
+use crate::recent::Recent;
 use millpond_bson::Document;
 use millpond_runtime::{CoreId, Nanos, NodeId};
-use recent::Recent;
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,

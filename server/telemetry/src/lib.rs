@@ -4,6 +4,7 @@
 //! - [`metrics`]: the counters and gauges of a core, and their history.
 //! - [`activity`]: the running commands and the sessions of clients.
 //! - [`logging`]: the latest lines of the log, and its verbosity.
+//! - [`profiler`]: `system.profile`, and the totals of each query shape.
 //!
 //! All of it is plain data in memory. The crate depends on none of the components that it
 //! describes, so each of them can use it.
@@ -11,3 +12,5 @@
 pub mod activity;
 pub mod logging;
 pub mod metrics;
+pub mod profiler;
+mod recent;

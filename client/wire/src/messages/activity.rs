@@ -23,6 +23,9 @@ pub struct NodeActivity {
     /// Whether to list the latest slow commands.
     #[prost(bool, tag = "6")]
     pub slow_commands: bool,
+    /// Whether to propose indexes for them, for which the node lists the existing ones.
+    #[prost(bool, tag = "7")]
+    pub proposals: bool,
 }
 
 /// Response to [`NodeActivity`]. The lists omit what the client may not describe.
@@ -167,8 +170,27 @@ pub struct SlowCommand {
     /// Whether it succeeded.
     #[prost(bool, tag = "7")]
     pub is_ok: bool,
-    /// The command as BSON, cut to 1 KiB. Empty if it is another user's, and the client may not
-    /// read the collection.
+    /// The command as BSON, cut to about 1 KiB; for a `getMore`, the one that has opened the
+    /// cursor. Empty if it is another user's, and the client may not read the collection.
     #[prost(bytes = "bytes", tag = "8")]
     pub command: bytes::Bytes,
+    /// Its query as BSON, with types in place of values. Empty if it has none, or if it is another
+    /// user's and the client may not describe the collection.
+    #[prost(bytes = "bytes", tag = "9")]
+    pub shape: bytes::Bytes,
+    /// Its plan, such as `COLLSCAN` or `IXSCAN { a: 1 }`; empty if it has read no shard.
+    #[prost(string, tag = "10")]
+    pub plan: String,
+    /// The index entries that it has read.
+    #[prost(uint64, tag = "11")]
+    pub keys_examined: u64,
+    /// The documents that it has read.
+    #[prost(uint64, tag = "12")]
+    pub documents_examined: u64,
+    /// The documents that it has returned, counted, inserted or matched.
+    #[prost(uint64, tag = "13")]
+    pub returned: u64,
+    /// The key pattern of an index that would help, as BSON; empty if none would, or if it exists.
+    #[prost(bytes = "bytes", tag = "14")]
+    pub proposed_index: bytes::Bytes,
 }

@@ -7,7 +7,7 @@ use super::{
     options::{boolean, mismatch, present, required_string, signature, string},
 };
 use crate::{
-    Result,
+    Error, Result,
     argument::lenient_integer,
     error::fail,
     expression::syntax::{Signature, optional},
@@ -35,6 +35,8 @@ pub enum Source {
     CurrentOp(CurrentOp),
     /// `$listLocalSessions`: one document for each session of the node.
     ListLocalSessions(ListLocalSessions),
+    /// `$queryStats`: one document for each shape of query.
+    QueryStats,
     /// `$listClusterCatalog`: one document for each collection of the database, or of all.
     ClusterCatalog {
         /// Whether the shards of each collection are listed.
@@ -57,6 +59,14 @@ impl Source {
             }
             b"$currentOp" => Self::CurrentOp(CurrentOp::parse(spec)?),
             b"$listLocalSessions" => Self::ListLocalSessions(ListLocalSessions::parse(spec)?),
+            b"$queryStats" => {
+                const OPTIONS: Signature =
+                    Signature::new(9, 40415, &[optional("transformIdentifiers")]);
+                if let [Some(_)] = OPTIONS.arguments("$queryStats", spec)? {
+                    return Err(Error::unsupported("'transformIdentifiers' of $queryStats"));
+                }
+                Self::QueryStats
+            }
             b"$listClusterCatalog" => {
                 const OPTIONS: Signature = Signature::new(
                     9_621_302,
@@ -95,6 +105,9 @@ impl Source {
             (false, true) => fail!(73, "the first stage requires {{aggregate: 1}}"),
             _ if matches!(self, Self::CurrentOp(_)) && database != "admin" => {
                 fail!(73, "$currentOp can only run on the database 'admin'")
+            }
+            _ if matches!(self, Self::QueryStats) && database != "admin" => {
+                fail!(73, "$queryStats can only run on the database 'admin'")
             }
             _ => Ok(()),
         }

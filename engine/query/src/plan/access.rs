@@ -113,6 +113,8 @@ pub struct Access {
     pub covers_filter: bool,
     /// Whether a document can occur more than once.
     pub repeats: bool,
+    /// The key patterns of the secondary indexes. Only the plan that a shard has chosen has them.
+    pub key_patterns: Vec<Document>,
 }
 
 impl Access {

@@ -14,6 +14,7 @@ mod partial;
 mod scan;
 mod seek;
 mod shape;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -32,6 +33,7 @@ pub use self::{
     bounds::prefix_range,
     seek::{FieldKeys, Seeks, boundary_after},
     shape::{IndexFilter, hash_without_constants, shape_of},
+    summary::PlanSummary,
 };
 use crate::{
     Code, Context, Filter, KeyRange, Path, Result, Sort,

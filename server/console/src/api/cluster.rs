@@ -10,7 +10,7 @@ use millpond_bson::{
     json::{Mode, to_string},
 };
 use millpond_client::{
-    Activity,
+    Activity, SlowQuery,
     messages::{
         NodeActivity, NodeActivityReply, NodeChange, NodeHealth, NodeLoad, OpenTransaction, Sample,
         SlowCommand, TopicPartitions,
@@ -64,7 +64,15 @@ pub(super) struct Wanted {
 
 pub(super) async fn activity(Caller(client): Caller, Json(wanted): Json<Wanted>) -> Result {
     let Wanted { seconds: history_s, group, topics, lags, transactions, slow_commands } = wanted;
-    let request = NodeActivity { history_s, group, topics, lags, transactions, slow_commands };
+    let request = NodeActivity {
+        history_s,
+        group,
+        topics,
+        lags,
+        transactions,
+        slow_commands,
+        proposals: slow_commands,
+    };
     let all = client.activity(request).await?;
     let topics = all.topics().into_iter().map(|it| json!([it.topic, it.records_per_s]));
     let lags = all.lags().into_iter().map(|it| json!([it.group, it.records]));
@@ -75,6 +83,7 @@ pub(super) async fn activity(Caller(client): Caller, Json(wanted): Json<Wanted>)
         "lags": Vec::from_iter(lags),
         "transactions": of_nodes(&all, |node| &node.transactions, transaction),
         "slowCommands": of_nodes(&all, |node| &node.slow_commands, slow_command),
+        "slowQueries": Vec::from_iter(all.slow_queries().iter().map(slow_query)),
         "slowMs": all.nodes.values().map(|node| node.slow_ms).min(),
         "missing": Vec::from_iter(all.missing.keys()),
     })))
@@ -120,12 +129,26 @@ fn transaction(node: u64, it: &OpenTransaction) -> Value {
 }
 
 fn slow_command(node: u64, it: &SlowCommand) -> Value {
-    let command = Document::from_bytes(it.command.clone()).ok();
     json!({
         "node": node, "time": it.time_ms, "durationMs": it.duration_ms, "name": it.name,
         "namespace": it.namespace, "user": it.user, "client": it.client, "isOk": it.is_ok,
-        "command": command.map(|command| to_string(&command, Mode::Canonical)),
+        "command": extended_json(&it.command), "plan": it.plan, "keysExamined": it.keys_examined,
+        "documentsExamined": it.documents_examined, "returned": it.returned,
     })
+}
+
+fn slow_query(it: &SlowQuery) -> Value {
+    json!({
+        "namespace": it.namespace, "shape": extended_json(&it.shape), "plan": it.plan,
+        "count": it.count, "totalMs": it.total_ms, "longestMs": it.longest_ms,
+        "keysExamined": it.keys_examined, "documentsExamined": it.documents_examined,
+        "returned": it.returned, "proposedIndex": extended_json(&it.proposed_index),
+    })
+}
+
+/// Returns the text of a document; `None` if there is none.
+fn extended_json(bson: &[u8]) -> Option<String> {
+    Some(to_string(&Document::from_bytes(bson.to_vec()).ok()?, Mode::Canonical))
 }
 
 /// Lists the partitions whose replicas are being moved.

@@ -19,11 +19,15 @@ use millpond_regions::REGION_PROGRESS;
 use millpond_resources::MemoryPermit;
 use millpond_router::{
     Batch, Caller, CursorOptions, DocumentError, Documents, EVENT_CARRIER, List, OFFSET_LOCKS,
-    Query,
+    Query, SYSTEM_PROFILE,
 };
 use millpond_runtime::{Nanos, Rt, Runtime};
 use millpond_shard::CommitTime;
-use std::{borrow::Cow, cell::Cell, rc::Rc};
+use std::{
+    borrow::Cow,
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
 
 pub(super) type Result<T = Reply> = std::result::Result<T, DocumentError>;
 
@@ -72,6 +76,11 @@ pub(super) struct Call<'a> {
     replicas: Cell<Option<usize>>,
     /// Whether a statement of the command has failed, which aborts its transaction.
     pub(super) has_write_errors: Cell<bool>,
+    /// The documents that the command has returned, counted, inserted or matched.
+    pub(super) returned: Cell<u64>,
+    /// For a `getMore`: [`Batch::origin`] and [`Batch::awaits_data`].
+    pub(super) origin: RefCell<Option<Document>>,
+    pub(super) awaits_data: Cell<bool>,
 }
 
 impl<'a> Call<'a> {
@@ -88,15 +97,34 @@ impl<'a> Call<'a> {
             deadline: common.time_ms_max.map(|ms| began + ms * 1_000_000),
             bypasses_validation: common.bypasses_validation,
             transaction: None,
+            examined: RefCell::default(),
         };
-        let (replicas, has_write_errors) = Default::default();
-        Self { frontend, conn, request, common, caller, replicas, has_write_errors }
+        let (replicas, has_write_errors, returned, origin, awaits_data) = Default::default();
+        Self {
+            frontend,
+            conn,
+            request,
+            common,
+            caller,
+            replicas,
+            has_write_errors,
+            returned,
+            origin,
+            awaits_data,
+        }
     }
 
     /// Returns the same command with another caller.
     pub(super) fn with_caller(&self, caller: Caller) -> Self {
-        let (replicas, has_write_errors) = Default::default();
-        Self { caller, replicas, has_write_errors, ..*self }
+        let (replicas, has_write_errors, returned, origin, awaits_data) = Default::default();
+        Self { caller, replicas, has_write_errors, returned, origin, awaits_data, ..*self }
+    }
+
+    /// Takes over what a call [with another caller](Self::with_caller) has read and returned.
+    pub(super) fn take_counts(&self, other: &Self) {
+        self.caller.examined.swap(&other.caller.examined);
+        self.returned.set(other.returned.get());
+        self.origin.swap(&other.origin);
     }
 
     pub(super) fn rt(&self) -> &Runtime {
@@ -145,18 +173,29 @@ impl<'a> Call<'a> {
         match operation {
             _ if !frontend.core.config.security.authorize => true,
             Operation::Create => frontend.may_create(conn, &namespace.topic()),
+            // As in MongoDB, a monitor of the cluster reads the profile of each database.
+            Operation::DescribeConfigs
+                if is_profile(namespace)
+                    && frontend.may_cluster(conn, operation)
+                    && self.may(Operation::Describe, namespace) =>
+            {
+                true
+            }
             _ => frontend.may(conn, operation, ResourceType::Topic, &topic_of(namespace)),
         }
     }
 
     /// Fails unless ACLs allow all of these operations on the topic of a collection.
     ///
-    /// A write that bypasses validation also needs the right to change the validator.
+    /// A write that bypasses validation also needs the right to change the validator. Reading
+    /// `system.profile` needs `DescribeConfigs` instead of `Read`, which `dbAdmin` has.
     pub(super) fn authorize(&self, operations: &[Operation], namespace: &Namespace) -> Result<()> {
         let bypasses = self.caller.bypasses_validation && operations.contains(&Operation::Write);
         for operation in operations.iter().chain(bypasses.then_some(&Operation::AlterConfigs)) {
+            let reads_profile = *operation == Operation::Read && is_profile(namespace);
+            let operation = if reads_profile { Operation::DescribeConfigs } else { *operation };
             ensure!(
-                self.may(*operation, namespace),
+                self.may(operation, namespace),
                 Code::UNAUTHORIZED,
                 "not authorized: {} needs the right '{}' on the topic {}",
                 self.caller.user,
@@ -238,12 +277,22 @@ impl<'a> Call<'a> {
 
     /// Opens a cursor and returns its first batch.
     pub(super) async fn open(&self, query: Query, cursor: Cursor) -> Result {
+        self.open_with_origin(query, cursor, &|| None).await
+    }
+
+    /// Like [`Self::open`]. If the cursor stays open, it keeps what `origin` returns.
+    pub(super) async fn open_with_origin(
+        &self,
+        query: Query,
+        cursor: Cursor,
+        origin: &dyn Fn() -> Option<Document>,
+    ) -> Result {
         let Cursor { batch_size, single_batch, no_timeout, is_tailable, awaits_data } = cursor;
         let namespace = query.namespace().to_owned();
         let options =
             CursorOptions { batch_size, single_batch, no_timeout, is_tailable, awaits_data };
         self.reply_with_batch(
-            self.documents().queries().open(query, options).await?,
+            self.documents().queries().open_with_origin(query, options, origin).await?,
             &namespace,
             true,
         )
@@ -262,6 +311,7 @@ impl<'a> Call<'a> {
             self.documents().queries().kill_cursor(batch.cursor).await?;
             return Err(refusal);
         }
+        self.returned.set(batch.documents.len() as u64);
         let batch = Batch { snapshot: self.reported_snapshot(batch.snapshot), ..batch };
         Ok(Reply::of_batch(batch, namespace, is_first))
     }
@@ -293,6 +343,10 @@ impl<'a> Call<'a> {
         let default = || self.frontend.core.catalog.borrow().replication_default();
         self.common.write_concern?.check(|| self.replicas.get().unwrap_or_else(default)).err()
     }
+}
+
+fn is_profile(namespace: &Namespace) -> bool {
+    namespace.collection() == SYSTEM_PROFILE
 }
 
 /// Returns the topic of a collection, or the topic that a name in [`TOPICS_DATABASE`] stands for.

@@ -1,6 +1,9 @@
 //! Renames, compacts and drops collections and databases.
 
-use super::call::{Call, Reply, Result, check_not_internal, check_uuid, check_writable, not_found};
+use super::{
+    call::{Call, Reply, Result, check_not_internal, check_uuid, check_writable, not_found},
+    profiler,
+};
 use millpond_bson::doc;
 use millpond_metadata::{
     catalog::{Collection, Namespace},
@@ -11,7 +14,7 @@ use millpond_mongo::{
     ensure,
 };
 use millpond_query::Code;
-use millpond_router::{DocumentError, SYSTEM_VIEWS, options_of};
+use millpond_router::{DocumentError, SYSTEM_PROFILE, SYSTEM_VIEWS, options_of};
 use millpond_runtime::{Rt, rt::timeout};
 use std::time::Duration;
 
@@ -32,8 +35,11 @@ pub(super) async fn drop_collection(call: &Call<'_>) -> Result {
     let found = documents.metadata().collection(&namespace).await?;
     check_uuid(&namespace, found.as_deref(), uuid)?;
     let Some(collection) = found else {
-        let is_of_views = namespace.collection() == SYSTEM_VIEWS;
-        return if is_of_views { drop_views(call, &namespace).await } else { Ok(Reply::default()) };
+        return match namespace.collection() {
+            SYSTEM_VIEWS => drop_views(call, &namespace).await,
+            SYSTEM_PROFILE => profiler::clear(call, &namespace),
+            _ => Ok(Reply::default()),
+        };
     };
     let indexes =
         timeout(&call.frontend.core.rt, INDEXES_WAIT, documents.indexes().list_indexes(&namespace))

@@ -4,8 +4,8 @@ use super::{
     backups,
     call::{Call, Result},
     checks, collections, diagnostics, dropped, fail_point, handshake, host, indexes, listings,
-    operations, options, plan_cache, projections, reads, regions, search_indexes, sessions,
-    settings, sharding, stable_api, status, transactions, users, writes,
+    operations, options, plan_cache, profiler, projections, reads, regions, search_indexes,
+    sessions, settings, sharding, stable_api, status, transactions, users, writes,
 };
 use Right::{Anonymous, Cluster, Collection, InHandler, User};
 use millpond_bson::{DocumentBuilder, doc};
@@ -188,7 +188,7 @@ commands! {
     usersInfo => users::users_info, InHandler, [];
     rolesInfo => users::roles_info, User, [];
 
-    profile => settings::profile, InHandler, [];
+    profile => profiler::profile, InHandler, [];
     setParameter => settings::set_parameter, Cluster(AlterConfigs), [Admin];
     getClusterParameter => settings::get_cluster_parameter, User, [Admin];
     setClusterParameter => settings::set_cluster_parameter, Cluster(AlterConfigs), [Admin];

@@ -9,8 +9,8 @@
 //! - [`handshake`], [`writes`], [`reads`], [`explain`], [`collections`], [`indexes`], [`listings`],
 //!   [`sessions`], [`transactions`], [`projections`], [`regions`], [`dropped`],
 //!   [`sharding`], [`diagnostics`], [`fail_point`]: the handlers
-//! - [`users`], [`operations`], [`status`], [`settings`], [`host`], [`checks`]: the handlers for
-//!   administrators; [`tracking`] records what they report
+//! - [`users`], [`operations`], [`status`], [`settings`], [`host`], [`checks`], [`profiler`]: the
+//!   handlers for administrators; [`tracking`] records what they report, with its [`origin`]
 //! - [`call`]: the argument and the result of a handler
 
 mod backups;
@@ -30,7 +30,9 @@ mod listings;
 mod memory;
 mod operations;
 mod options;
+mod origin;
 mod plan_cache;
+mod profiler;
 mod projections;
 mod reads;
 mod regions;

@@ -27,7 +27,7 @@ use millpond_telemetry::activity::{Class, Client, Operation, OperationId};
 use std::{collections::BTreeMap, rc::Rc};
 
 /// Size to which a listed command is cut, in bytes.
-const COMMAND_BYTES_MAX: usize = 1024;
+pub(super) const COMMAND_BYTES_MAX: usize = 1024;
 /// Maximum fields of a listed command that are considered.
 const FIELDS_MAX: usize = 64;
 /// Maximum connections, and maximum cursors, that are listed for a core.
@@ -186,7 +186,7 @@ fn describe_connection(call: &Call<'_>, connection: Connection) -> Document {
     entry.finish()
 }
 
-fn operation_name(class: Class) -> &'static str {
+pub(super) fn operation_name(class: Class) -> &'static str {
     match class {
         Class::Query => "query",
         Class::GetMore => "getmore",

@@ -5,6 +5,8 @@ use super::{
     explain::Consumer,
     listings, operations,
     options::create_default_index,
+    origin::Origin,
+    profiler,
 };
 use millpond_bson::{DocumentBuilder, Timestamp, ValueRef, doc};
 use millpond_metadata::{
@@ -13,7 +15,7 @@ use millpond_metadata::{
 };
 use millpond_mongo::{
     command::{
-        cursor,
+        cursor::{self, Cursor},
         explain::{self, Explain, Purpose, Subject},
         read::{self, Aggregate, Find, Options},
     },
@@ -31,7 +33,11 @@ pub(super) async fn find(call: &Call<'_>) -> Result {
     let (namespace, find) = (call.namespace()?, read::find(call.request)?);
     let cursor = find.cursor;
     refuse_in_transaction(call, cursor.is_tailable, "a tailable cursor")?;
-    call.open(plan_find(call, &namespace, find).await?, cursor).await
+    open(call, plan_find(call, &namespace, find).await?, cursor).await
+}
+
+async fn open(call: &Call<'_>, query: Query, cursor: Cursor) -> Result {
+    call.open_with_origin(query, cursor, &|| Some(Origin::of(call).into_document())).await
 }
 
 async fn plan_find(call: &Call<'_>, namespace: &Namespace, find: Find) -> Result<Query> {
@@ -66,6 +72,7 @@ fn read_options(call: &Call<'_>, options: Options) -> ReadOptions {
         hints,
         explains,
         forbids_disk_use,
+        profile: profiler::entries(call),
         ..ReadOptions::default()
     }
 }
@@ -74,6 +81,7 @@ pub(super) async fn count(call: &Call<'_>) -> Result {
     let (namespace, find) = (call.namespace()?, read::count(call.request)?);
     let options = read_options(call, find.options);
     let counted = call.documents().queries().count(&namespace, &find.query, &options).await?;
+    call.returned.set(counted.value);
     Ok(Reply { time: Some(counted.time), ..doc! {"n": reply::count(counted.value)}.into() })
 }
 
@@ -85,6 +93,7 @@ pub(super) async fn distinct(call: &Call<'_>) -> Result {
         .queries()
         .distinct(&namespace, key.as_bytes(), &find.query.filter, &options)
         .await?;
+    call.returned.set(found.value.len() as u64);
     let mut fields = DocumentBuilder::with_capacity(found.value.byte_len() + reply::ENVELOPE_BYTES);
     fields
         .append("values", found.value)
@@ -102,7 +111,7 @@ pub(super) async fn aggregate(call: &Call<'_>) -> Result {
         return super::explain::describe(call, call.request, query, consumer, false).await;
     }
     let Some(output) = query.output().cloned() else {
-        return call.open(query, cursor.unwrap_or_default()).await;
+        return open(call, query, cursor.unwrap_or_default()).await;
     };
     let is_new = call.documents().metadata().collection(&output).await?.is_none();
     let reply = call.open(query, cursor.unwrap_or_default()).await?;
@@ -153,6 +162,7 @@ async fn feed(call: &Call<'_>, query: &mut Query) -> Result<()> {
     let input = match query.source() {
         Some(Source::CurrentOp(wanted)) => Box::pin(operations::list(call, wanted)).await?,
         Some(Source::ListLocalSessions(of)) => Box::pin(operations::sessions(call, of)).await?,
+        Some(Source::QueryStats) => Box::pin(profiler::query_stats(call)).await?,
         Some(Source::ClusterCatalog { lists_shards }) => {
             Box::pin(listings::cluster_catalog(call, *lists_shards)).await?
         }
@@ -249,10 +259,13 @@ pub(super) async fn get_more(call: &Call<'_>) -> Result {
     let caller = Caller { deadline: None, ..call.caller.clone() };
     let (documents, wait) = (call.frontend.core.documents(&caller), request.wait_ms);
     let wait = wait.map(|ms| ms * 1_000_000);
-    let batch = documents
+    let mut batch = documents
         .queries()
         .get_more_within(request.id, &namespace, request.batch_size, wait)
         .await?;
+    call.caller.examined.replace(batch.examined.take().unwrap_or_default());
+    call.origin.replace(batch.origin.take());
+    call.awaits_data.set(batch.awaits_data);
     call.reply_with_batch(batch, &namespace, false).await
 }
 

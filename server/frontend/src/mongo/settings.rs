@@ -3,7 +3,7 @@
 use super::call::{Call, Reply, Result, stopped};
 use crate::sasl::SaslMechanism;
 use millpond_bson::{Value, doc, value};
-use millpond_metadata::security::acl::Operation::{AlterConfigs, DescribeConfigs};
+use millpond_metadata::security::acl::Operation::DescribeConfigs;
 use millpond_mongo::{
     command::{
         diagnostic, maintenance,
@@ -13,7 +13,7 @@ use millpond_mongo::{
 };
 use millpond_query::{Code, Error};
 use millpond_runtime::NodeId;
-use millpond_telemetry::logging::{self, SlowCommands};
+use millpond_telemetry::logging;
 use std::collections::BTreeSet;
 
 pub(super) async fn get_parameter(call: &Call<'_>) -> Result {
@@ -31,6 +31,11 @@ pub(super) async fn get_parameter(call: &Call<'_>) -> Result {
             value!({"version": parameter::COMPATIBILITY_VERSION}),
             Never,
         ),
+        (
+            "internalQueryStatsRateLimit",
+            value!(call.frontend.core.shared.profiler.stats_rate_limit()),
+            AtRuntime,
+        ),
         ("localLogicalSessionTimeoutMinutes", value!(describe::SESSION_MINUTES), Never),
         ("logLevel", value!(verbosity.level), AtRuntime),
         ("quiet", value!(verbosity.is_quiet), AtRuntime),
@@ -41,30 +46,22 @@ pub(super) async fn get_parameter(call: &Call<'_>) -> Result {
 
 pub(super) async fn set_parameter(call: &Call<'_>) -> Result {
     let settings = parameter::set(call.request)?;
+    let profiler = &call.frontend.core.shared.profiler;
+    let previous_limit = profiler.stats_rate_limit();
     let previous = logging::change_verbosity(|verbosity| {
         for setting in &settings {
             match *setting {
                 Setting::LogLevel(level) => verbosity.level = level,
                 Setting::Quiet(is_quiet) => verbosity.is_quiet = is_quiet,
+                Setting::QueryStatsRateLimit(limit) => profiler.set_stats_rate_limit(limit),
             }
         }
     });
     Ok(match settings.first() {
         Some(Setting::Quiet(_)) => doc! {"was": previous.is_quiet}.into(),
+        Some(Setting::QueryStatsRateLimit(_)) => doc! {"was": previous_limit}.into(),
         _ => doc! {"was": previous.level}.into(),
     })
-}
-
-/// Reports and changes which commands are logged as slow.
-pub(super) async fn profile(call: &Call<'_>) -> Result {
-    let (change, was) = (parameter::profile(call.request)?, SlowCommands::get());
-    if change.threshold_ms.is_some() || change.sample_rate.is_some() {
-        call.authorize_cluster(AlterConfigs)?;
-        let threshold_ms = change.threshold_ms.unwrap_or(was.threshold_ms);
-        SlowCommands { threshold_ms, sample_rate: change.sample_rate.unwrap_or(was.sample_rate) }
-            .set();
-    }
-    Ok(doc! {"was": 0, "slowms": was.threshold_ms, "sampleRate": was.sample_rate}.into())
 }
 
 pub(super) async fn set_compatibility(call: &Call<'_>) -> Result {

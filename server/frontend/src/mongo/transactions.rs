@@ -24,7 +24,9 @@ pub(super) async fn within(
         documents.transactions().continue_transaction(id).await?
     };
     let inner = call.with_caller(step.caller(&call.caller));
-    let mut reply = handle(&inner).await?;
+    let handled = handle(&inner).await;
+    call.take_counts(&inner);
+    let mut reply = handled?;
     step.note_connection(&call.conn.presence);
     let token = if inner.has_write_errors.get() { None } else { step.succeed() };
     reply.fields.append("recoveryToken", encode_token(token.map(|it| (it.shard.0, it.began))));

@@ -175,6 +175,8 @@ async fn execute_runs(
         }
         call.rt().yield_if_needed().await;
     }
+    let matches = all.outcomes.iter().filter(|outcome| outcome.upserted.is_none());
+    call.returned.set(matches.map(|outcome| outcome.count).sum());
     Ok(all)
 }
 

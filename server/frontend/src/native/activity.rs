@@ -1,5 +1,6 @@
 //! Reports a node's history and present activity, as far as the client may see them.
 
+use super::proposals;
 use crate::{Frontend, conn::Conn};
 use millpond_metadata::{
     catalog::Namespace,
@@ -16,7 +17,7 @@ use millpond_wire::messages::{
 /// Topics that are listed.
 const TOPICS_MAX: usize = 100;
 /// Memory of the largest response, decoded and encoded, in bytes.
-pub(super) const RESPONSE_BYTES: usize = 2 << 20;
+pub(super) const RESPONSE_BYTES: usize = 3 << 20;
 
 pub(super) async fn activity(
     frontend: &Frontend,
@@ -28,6 +29,19 @@ pub(super) async fn activity(
     if request.transactions {
         reply.transactions = transactions(frontend, conn).await?;
     }
+    add_history(frontend, conn, &request, &mut reply);
+    if request.proposals {
+        Box::pin(proposals::add(frontend, &mut reply.slow_commands)).await;
+    }
+    Ok(reply)
+}
+
+fn add_history(
+    frontend: &Frontend,
+    conn: &Conn,
+    request: &NodeActivity,
+    reply: &mut NodeActivityReply,
+) {
     let history = frontend.core.shared.history();
     let group = Some(request.group.as_str()).filter(|name| !name.is_empty());
     (reply.interval_ms, reply.samples) = history.samples(request.history_s, group);
@@ -42,7 +56,6 @@ pub(super) async fn activity(
         reply.slow_commands =
             history.slow_commands().map(|it| redact(frontend, conn, it)).collect();
     }
-    Ok(reply)
 }
 
 async fn transactions(frontend: &Frontend, conn: &Conn) -> Result<Vec<OpenTransaction>, Failure> {
@@ -72,13 +85,18 @@ fn busiest<'a>(
     topics
 }
 
-/// Removes the arguments of another user's command, unless the client may read its collection.
+/// Removes the arguments of another user's command, unless the client may read its collection, and
+/// the shape and the plan, unless it may describe that.
 fn redact(frontend: &Frontend, conn: &Conn, slow: &SlowCommand) -> SlowCommand {
-    let may_read = |it: Namespace| frontend.may(conn, Read, Topic, &it.topic());
-    let may_see = *slow.user == **conn.principal.borrow()
-        || Namespace::parse(&slow.namespace).is_ok_and(may_read);
-    SlowCommand {
-        command: if may_see { slow.command.clone() } else { <_>::default() },
-        ..slow.clone()
+    let topic = Namespace::parse(&slow.namespace).ok().map(|it| it.topic().into_owned());
+    let may = |operation| topic.as_ref().is_some_and(|it| frontend.may(conn, operation, Topic, it));
+    let mut shown = slow.clone();
+    if *slow.user != **conn.principal.borrow() && !may(Read) {
+        shown.command.clear();
+        if !may(Describe) {
+            shown.shape.clear();
+            shown.plan.clear();
+        }
     }
+    shown
 }

@@ -5,12 +5,14 @@
 //! - [`records`]: converts requests for records and offsets to the node's types, and results back
 //! - [`metadata`]: topics and endpoints
 //! - [`activity`]: the history of the node, its transactions and slow commands
+//! - [`proposals`]: the indexes that would help those commands
 //! - [`permissions`]: the ACLs that each request requires
 
 mod activity;
 mod dispatch;
 mod metadata;
 mod permissions;
+mod proposals;
 pub(crate) mod records;
 mod requests;
 

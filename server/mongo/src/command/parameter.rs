@@ -65,6 +65,8 @@ pub enum Setting {
     LogLevel(i32),
     /// `quiet`.
     Quiet(bool),
+    /// `internalQueryStatsRateLimit`.
+    QueryStatsRateLimit(i32),
 }
 
 /// Parses `setParameter`. The result is not empty.
@@ -77,26 +79,36 @@ pub fn set(request: &Request) -> Result<Vec<Setting>> {
             level.map(Setting::LogLevel).ok_or_else(invalid)
         }
         b"quiet" => Ok(Setting::Quiet(value.is_truthy())),
+        b"internalQueryStatsRateLimit" => {
+            let limit = value.as_number().and_then(|it| i32::try_from(to_integer(it)).ok());
+            let invalid = || Error::bad_value("internalQueryStatsRateLimit must be at least -1");
+            limit.filter(|limit| *limit >= -1).map(Setting::QueryStatsRateLimit).ok_or_else(invalid)
+        }
         b"featureCompatibilityVersion" => {
             Err(Error::new(Code::ILLEGAL_OPERATION, "use setFeatureCompatibilityVersion"))
         }
-        _ => Err(Error::new(Code::INVALID_OPTIONS, "only logLevel and quiet can be set")),
+        _ => Err(Error::new(
+            Code::INVALID_OPTIONS,
+            "only logLevel, quiet and internalQueryStatsRateLimit can be set",
+        )),
     };
     let settings = request.own_fields().map(parse).collect::<Result<Vec<_>>>()?;
     ensure!(!settings.is_empty(), Code::INVALID_OPTIONS, "no parameter is named");
     Ok(settings)
 }
 
-/// The changes of the log of slow commands.
+/// The changes of the profiler and of the log of slow commands.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Profile {
+    /// The level of the database. Only 0, 1 and 2 change it.
+    pub level: i64,
     /// The duration from which a command is logged.
     pub threshold_ms: Option<i32>,
     /// The fraction of those commands that is logged.
     pub sample_rate: Option<f64>,
 }
 
-/// Parses `profile`. As on a `mongos`, the level can only be 0.
+/// Parses `profile`.
 pub fn profile(request: &Request) -> Result<Profile> {
     read_fields!(request.arguments(), {
         "profile" => level: Number,
@@ -111,9 +123,8 @@ pub fn profile(request: &Request) -> Result<Profile> {
     let is_valid = filter.is_none_or(|filter| filter.as_document().is_some());
     ensure!(is_valid, Code::BAD_VALUE, "'filter' must be an object or \"unset\"");
     refuse(filter.is_some(), "a filter for slow commands")?;
-    refuse(matches!(to_integer(level), 1 | 2), "profiling into system.profile")?;
     let saturate = |ms| to_integer(ms).clamp(i32::MIN.into(), i32::MAX.into()) as i32;
-    Ok(Profile { threshold_ms: threshold.map(saturate), sample_rate })
+    Ok(Profile { level: to_integer(level), threshold_ms: threshold.map(saturate), sample_rate })
 }
 
 /// Checks `setFeatureCompatibilityVersion`, which can only name the current version.

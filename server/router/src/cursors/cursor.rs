@@ -100,6 +100,8 @@ pub(crate) struct Cursor {
     pub(crate) awaits_data: bool,
     /// How the parts of its only shard would be merged, if the query relies on the order of the scan.
     pub(crate) order: Option<Box<MergeOrder>>,
+    /// The protocol's description of the command that has opened it.
+    pub(crate) origin: Option<Document>,
     /// `None` if the input is the result.
     pipeline: Option<Box<Pipeline>>,
     /// Memory of the pipeline that it does not report itself.
@@ -128,6 +130,7 @@ impl Cursor {
             spill_file: None,
             awaits_data: false,
             order: None,
+            origin: None,
             pipeline: None,
             parsed_bytes: 0,
             ready: VecDeque::new(),
@@ -411,7 +414,8 @@ impl Cursor {
             }
             None => self.page_bytes,
         };
-        let bytes = CURSOR_BYTES + self.parsed_bytes + self.input_bytes() + unread;
+        let origin = self.origin.as_ref().map_or(0, Document::byte_len);
+        let bytes = CURSOR_BYTES + origin + self.parsed_bytes + self.input_bytes() + unread;
         self.charge.resize(bytes, Activity::Idle)
     }
 

@@ -408,6 +408,7 @@ impl BatchBuilder<'_> {
             snapshot: self.cursor.snapshot_read(),
             foreign: self.cursor.foreign_namespaces(),
             permit: self.memory.into_permit(),
+            ..Batch::default()
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     reservation::Reservation,
     router::Router,
 };
-use millpond_bson::DOCUMENT_BYTES_MAX;
+use millpond_bson::{DOCUMENT_BYTES_MAX, Document};
 use millpond_calls::Destination;
 use millpond_metadata::security::fingerprint;
 use millpond_query::Error as QueryError;
@@ -59,7 +59,17 @@ pub enum Sessions {
 impl Queries<'_> {
     /// Runs a query up to its first batch, and opens a cursor if there may be more. A query with an
     /// output runs to its end and returns nothing.
-    pub async fn open(self, mut query: Query, options: CursorOptions) -> Result<Batch> {
+    pub async fn open(self, query: Query, options: CursorOptions) -> Result<Batch> {
+        self.open_with_origin(query, options, &|| None).await
+    }
+
+    /// Like [`Self::open`]. If the cursor stays open, `origin` is called for [`Batch::origin`].
+    pub async fn open_with_origin(
+        self,
+        mut query: Query,
+        options: CursorOptions,
+        origin: &dyn Fn() -> Option<Document>,
+    ) -> Result<Batch> {
         query.check_input()?;
         if options.is_tailable {
             query.tail(options.awaits_data)?;
@@ -76,6 +86,7 @@ impl Queries<'_> {
         if progress == Progress::Exhausted || options.single_batch {
             return Ok(batch);
         }
+        cursor.origin = origin();
         cursor.charge_idle()?;
         cursor.transaction.clone_from(&self.caller.transaction);
         // The time limit of a tailable cursor is that of its first batch.
@@ -256,6 +267,8 @@ impl Router {
             true => Box::pin(docs.await_batch(&mut cursor, limits, wait)).await?,
             false => docs.next_batch(&mut cursor, limits).await?,
         };
+        let (origin, examined) = (cursor.origin.clone(), Some(caller.examined.take()));
+        let batch = Batch { origin, examined, awaits_data: cursor.awaits_data, ..batch };
         if progress == Progress::Exhausted {
             return Ok(batch);
         }

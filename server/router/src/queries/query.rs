@@ -8,7 +8,7 @@ use crate::{
     cursors::{Coverage, Cursor, Input, List, Position, Scope, WORKING_BYTES},
     error::{DocumentError, Result},
     parser::ReadOptions,
-    target::{SHARDED_LIST, Target, is_computed},
+    target::{SHARDED_LIST, SYSTEM_PROFILE, Target, is_computed},
 };
 use millpond_bson::{
     ArrayRef, Document, ValueRef,
@@ -284,6 +284,13 @@ impl Queries<'_> {
             (Source::IndexStats, Some(of)) => query.feed(self.statistics().index_stats(of).await?),
             (Source::Collection, Some(name)) if lists_views && name.as_str() == SHARDED_LIST => {
                 query.feed(self.namespaces().sharded_collections().await?)
+            }
+            (Source::Collection, Some(of)) if lists_views && of.collection() == SYSTEM_PROFILE => {
+                let mut entries = options.profile.as_deref().unwrap_or_default().to_vec();
+                if options.hints.hint == Some(Hint::Natural(Direction::Descending)) {
+                    entries.reverse();
+                }
+                query.feed(entries.into());
             }
             (Source::Collection, _) if lists_views => {
                 query.feed(self.view_definitions(database).await?)

@@ -82,7 +82,7 @@ impl Writes<'_> {
         match self.until_deadline(rounds.run()).await {
             Ok(Some(())) => {
                 let outcomes = rounds.outcomes.into_iter().flatten().collect();
-                Ok(Some(Written { outcomes, time: rounds.time, joined: None }))
+                Ok(Some(Written { outcomes, time: rounds.time, ..Written::default() }))
             }
             Ok(None) if !rounds.was_served => Ok(None),
             Ok(None) => Err(DocumentError::collection_gone()),

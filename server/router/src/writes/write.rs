@@ -132,7 +132,7 @@ impl Writes<'_> {
                 return Ok(millpond_shard::Written {
                     outcomes,
                     time: self.cluster().cluster_time(),
-                    joined: None,
+                    ..<_>::default()
                 });
             };
             if target.is_view() {
@@ -159,7 +159,7 @@ impl Writes<'_> {
         let error = Some(Box::new(Error::new(Code::COMMAND_NOT_SUPPORTED_ON_VIEW, message)));
         let count = if write.ordered { 1 } else { write.statements.len() };
         let outcomes = vec![Outcome { error, ..Outcome::default() }; count];
-        millpond_shard::Written { outcomes, time: self.cluster().cluster_time(), joined: None }
+        millpond_shard::Written { outcomes, time: self.cluster().cluster_time(), ..<_>::default() }
     }
 
     /// Returns the outcomes of updates and deletes on a collection that does not exist.

@@ -11,7 +11,7 @@ use millpond_bson::key::Direction;
 use millpond_query::{KeyRange, plan::Access};
 use millpond_resources::evaluator::Movable;
 use millpond_runtime::Rt;
-use millpond_shard::{entry::Entry, evaluate::Plan};
+use millpond_shard::{Examined, entry::Entry, evaluate::Plan};
 use millpond_store::Time;
 
 /// Rows of the first page that a search reads.
@@ -29,6 +29,7 @@ pub(crate) struct Candidates<'a> {
     shard: &'a Execution<'a>,
     source: Source<'a>,
     is_sorted: bool,
+    documents: u64,
 }
 
 enum Source<'a> {
@@ -44,7 +45,7 @@ impl<'a> Candidates<'a> {
         } else {
             Source::Indexes(IndexCandidates::new(shard, access).await?)
         };
-        Ok(Self { shard, source, is_sorted })
+        Ok(Self { shard, source, is_sorted, documents: 0 })
     }
 
     /// Returns the next match, and whether all further ones follow it in the statement's sort.
@@ -54,6 +55,7 @@ impl<'a> Candidates<'a> {
     ) -> Result<Option<(Candidate, bool)>> {
         while let Some((key, version)) = self.next_key().await? {
             let Some(entry) = version else { continue };
+            self.documents += 1;
             let (document, _memory) = self.shard.examine(&entry).await?;
             let rank = self.shard.evaluator.apply(plan, &document, |plan, found| plan.rank(found));
             if let Some(rank) = rank.await? {
@@ -72,7 +74,7 @@ impl<'a> Candidates<'a> {
     }
 
     /// Returns the match that is first in the order of the statement's sort.
-    pub(crate) async fn best(mut self, plan: &mut Movable<Plan>) -> Result<Option<Candidate>> {
+    pub(crate) async fn best(&mut self, plan: &mut Movable<Plan>) -> Result<Option<Candidate>> {
         let mut best: Option<Candidate> = None;
         while let Some((candidate, is_in_order)) = self.next(plan).await? {
             best = best.into_iter().chain([candidate]).min();
@@ -81,6 +83,12 @@ impl<'a> Candidates<'a> {
             }
         }
         Ok(best)
+    }
+
+    /// Adds what the search has read so far.
+    pub(crate) fn count_in(&self, examined: &mut Examined) {
+        let keys = if let Source::Indexes(search) = &self.source { search.keys() } else { 0 };
+        examined.count(keys, self.documents);
     }
 
     async fn next_key(&mut self) -> Result<Option<(Bytes, Option<Entry>)>> {

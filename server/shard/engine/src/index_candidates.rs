@@ -25,6 +25,7 @@ pub(crate) struct IndexCandidates<'a> {
     end: Offset,
     is_sorted: bool,
     repeats: bool,
+    reads_indexes: bool,
     seen: SeenIds,
     memory: Charge,
 }
@@ -47,9 +48,11 @@ impl<'a> IndexCandidates<'a> {
         staged.retain(|id| seen.insert(id));
         staged.reverse();
         let (is_sorted, repeats) = (access.is_sorted, access.repeats);
+        let reads_indexes = access.id_ranges().is_none();
         let legs = Legs::open(shard, access, snapshot.unwrap_or(state.time), ROWS_EXPECTED).await?;
         let memory = shard.host.query_memory();
-        Ok(Self { shard, staged, legs, end: state.end, is_sorted, repeats, seen, memory })
+        let end = state.end;
+        Ok(Self { shard, staged, legs, end, is_sorted, repeats, reads_indexes, seen, memory })
     }
 
     /// Returns the key of the next document, with its visible version unless it is deleted.
@@ -63,6 +66,11 @@ impl<'a> IndexCandidates<'a> {
     /// of the statement's sort.
     pub(crate) fn is_in_order(&self, version: &Entry) -> bool {
         self.is_sorted && version.offset < self.end
+    }
+
+    /// Returns the number of index entries that it has read.
+    pub(crate) fn keys(&self) -> u64 {
+        if self.reads_indexes { self.legs.keys } else { 0 }
     }
 
     async fn next_id(&mut self) -> Result<Option<Bytes>> {

@@ -57,9 +57,10 @@ impl Planner<'_> {
         }
         let described = candidates.iter().filter(|_| self.explains);
         let plans = described.map(|access| access.describe(&indexes)).collect();
-        let (access, set) = (candidates.swap_remove(0), shard.indexes().await?);
+        let (mut access, set) = (candidates.swap_remove(0), shard.indexes().await?);
         let used = BTreeSet::from_iter(access.legs.iter().filter_map(|leg| leg.index));
-        for (_, tree) in used.into_iter().filter_map(|id| set.get(id)) {
+        for (definition, tree) in used.into_iter().filter_map(|id| set.get(id)) {
+            access.key_patterns.push(definition.index.pattern().clone());
             tree.count_accesses(u64::from(!self.explains), shard.host.now_ms());
         }
         Ok(Choice { access, plans })

@@ -27,19 +27,19 @@ use crate::{
 use bytes::Bytes;
 use millpond_batch::HEADER_BYTES;
 use millpond_bson::Document;
-use millpond_query::{Code, Context, Error, index::IndexId};
+use millpond_query::{Code, Context, Error, index::IndexId, plan::PlanSummary};
 use millpond_resources::{Activity, Charge, MemoryPermit, evaluator::Movable};
 use millpond_runtime::{Offset, Rt};
 use millpond_shard::{
-    CommitTime, ErrorKind, Image, Modify, Offer, Outcome, Response, Statement, Step, Write,
-    Written,
+    CommitTime, ErrorKind, Examined, Image, Modify, Offer, Outcome, Response, Statement, Step,
+    Write, Written,
     entry::Entry,
     evaluate::{self, Outcomes, Plan, Verdict, count_change},
     planning::Selection,
     record::{Change, ChangeKind, Origin},
     session::{Executed, History},
     state::State,
-    transaction::Membership,
+    transaction::{Joined, Membership},
 };
 
 /// Memory of variables and of a parsed statement that counts as part of the request.
@@ -76,6 +76,7 @@ pub(crate) struct Writer<'a> {
     /// Memory of the variables and of the running statement, unless it is small.
     parsed: Option<Charge>,
     rules: Enforcer,
+    examined: Examined,
 }
 
 impl<'a> Writer<'a> {
@@ -90,6 +91,7 @@ impl<'a> Writer<'a> {
             outcome: Outcome::default(),
             parsed: None,
             rules: Enforcer::new(write),
+            examined: Examined::default(),
         }
     }
 
@@ -123,7 +125,7 @@ impl<'a> Writer<'a> {
             Box::pin(confirmed).await.map_err(unavailable)?;
         }
         shard.await_clocks(seen.time).await;
-        Ok(Response::Written(Written { outcomes, time: seen.time, joined: None }))
+        Ok(self.respond(outcomes, seen.time, None))
     }
 
     async fn run_in_transaction(&mut self, membership: Membership) -> Result<Response> {
@@ -133,7 +135,17 @@ impl<'a> Writer<'a> {
         let (outcomes, _) = self.execute_all().await?;
         let joined = isolation::leave(shard, shard.membership.get().unwrap_or(membership))?;
         shard.await_clocks(joined.view.time).await;
-        Ok(Response::Written(Written { outcomes, time: joined.view.time, joined: Some(joined) }))
+        Ok(self.respond(outcomes, joined.view.time, Some(joined)))
+    }
+
+    fn respond(
+        &mut self,
+        outcomes: Vec<Outcome>,
+        time: CommitTime,
+        joined: Option<Joined>,
+    ) -> Response {
+        let examined = self.examined.plan.is_some().then(|| std::mem::take(&mut self.examined));
+        Response::Written(Written { outcomes, time, joined, examined })
     }
 
     /// Executes the statements. Returns their outcomes, and the state that these rest on.
@@ -317,7 +329,11 @@ impl<'a> Writer<'a> {
         let mut retries_left = if is_alone { UPSERT_RETRIES_MAX } else { 0 };
         loop {
             match &id {
-                Some(key) => _ = self.modify_document(plan, key).await?,
+                Some(key) => {
+                    let found = self.modify_document(plan, key).await?;
+                    self.examined.count(0, u64::from(found != Found::Nothing));
+                    self.examined.plan.get_or_insert(PlanSummary::IdLookup);
+                }
                 None => Box::pin(self.modify_matches(plan)).await?,
             }
             if !plan.upsert || self.outcome.count > 0 {
@@ -340,6 +356,7 @@ impl<'a> Writer<'a> {
         let time = isolation::begin_search(shard).await?;
         let planner = Planner { shard, time, is_snapshot: time.is_some(), limit, explains: false };
         let access = planner.choose(plan).await?.access;
+        self.examined.plan.get_or_insert_with(|| PlanSummary::of(&access));
         if plan.query().sort.is_none() {
             let mut candidates = Candidates::new(shard, access).await?;
             while let Some((candidate, _)) = candidates.next(plan).await? {
@@ -348,10 +365,15 @@ impl<'a> Writer<'a> {
                     break;
                 }
             }
+            candidates.count_in(&mut self.examined);
         } else {
-            while let Some(candidate) =
-                Candidates::new(shard, access.clone()).await?.best(plan).await?
-            {
+            loop {
+                let mut candidates = Candidates::new(shard, access.clone()).await?;
+                let best = candidates.best(plan).await?;
+                candidates.count_in(&mut self.examined);
+                // The search must not hold its snapshot while the write waits for a lock.
+                drop(candidates);
+                let Some(candidate) = best else { break };
                 plan.require_rank(Some(candidate.rank));
                 if self.modify_document(plan, &candidate.key).await? == Found::Match {
                     break;

@@ -142,6 +142,11 @@ fn responses_and_errors_round_trip() {
             outcomes: vec![outcome],
             time: CommitTime(1),
             joined: None,
+            examined: Some(Examined {
+                keys: 1,
+                documents: 2,
+                plan: Some(PlanSummary::Indexes(vec![doc! { "a": 1 }])),
+            }),
         })),
         Ok(Response::Scanned(Scanned { documents: vec![doc! { "a": 1 }], ..Scanned::default() })),
         Err(Error { kind: ErrorKind::NotLeader(Some(NodeId(2))), maybe_applied: true }),

@@ -167,7 +167,7 @@ struct TopicProgress {
     records_per_s: f32,
 }
 
-/// What a node remembers of its activity; at most 3 MiB.
+/// What a node remembers of its activity; at most 4 MiB.
 #[derive(Debug, Default)]
 pub struct History {
     fine: Series,

@@ -80,6 +80,10 @@ pub struct CoreSnapshot {
     pub connections_refused: u64,
     /// Failed authentication attempts.
     pub logins_refused: u64,
+    /// Commands on documents that took `slowms` or longer.
+    pub slow_commands: u64,
+    /// Commands whose plan was a scan of a whole collection.
+    pub collection_scans: u64,
     /// Bytes received from clients.
     pub bytes_in: u64,
     /// Bytes sent to clients.

@@ -115,6 +115,36 @@ def operations_are_listed_and_killed(root):
         assert session.session_id["id"] in [entry["_id"]["id"] for entry in listed]
 
 
+def profiles_need_rights(root):
+    root.admin.command("createUser", "dba", pwd="secret", roles=[{"role": "dbAdmin", "db": "shop"}])
+    ann, dba, monitor = connect("ann"), connect("dba"), connect("monitor")
+    root.admin.command("setParameter", internalQueryStatsRateLimit=-1)
+    dba.shop.command("profile", 2)
+    ann.shop.orders.find_one({"card": 1234})
+    dba.shop.command("profile", 0)
+    for refused in [
+        lambda: ann.shop.command("profile", 2),
+        lambda: ann.shop.command("profile", -1),
+        lambda: ann.shop.system.profile.find_one(),
+        lambda: ann.shop.system.profile.count_documents({}),
+        lambda: ann.shop.orders.aggregate([{"$unionWith": "system.profile"}]),
+        lambda: monitor.shop.command("profile", 2),
+        lambda: dba.other.command("profile", 2),
+        lambda: dba.other.system.profile.find_one(),
+        lambda: dba.shop.command("profile", 1, slowms=1),
+        lambda: dba.admin.aggregate([{"$queryStats": {}}]),
+    ]:
+        with fails(13):
+            refused()
+    assert root.shop.system.profile.find_one({"user": "ann"})["command"]["filter"] == {"card": 1234}
+    for client in (dba, monitor):
+        entry = client.shop.system.profile.find_one({"user": "ann"})
+        assert entry["command"] == {"find": 1} and entry["queryShape"]["filter"] == {"card": "?number"}
+        assert not client.shop.system.profile.find_one({"command.filter.card": 1234})
+    assert list(monitor.admin.aggregate([{"$queryStats": {}}, {"$match": {"key.queryShape.cmdNs.coll": "orders"}}]))
+    root.admin.command("dropUser", "dba")
+
+
 def users_change_and_go(root):
     with fails(51003):
         root.other.command("createUser", "ann", pwd="x", roles=[])
@@ -146,4 +176,5 @@ else:
     roles_decide(root)
     no_user_gains_rights_by_itself(root)
     operations_are_listed_and_killed(root)
+    profiles_need_rights(root)
     users_change_and_go(root)

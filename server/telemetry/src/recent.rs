@@ -3,19 +3,20 @@
 use std::{collections::BTreeMap, mem};
 
 /// Two generations of entries. When the young one is full, it replaces the old one.
-pub(super) struct Recent<K, V> {
+#[derive(Debug)]
+pub(crate) struct Recent<K, V> {
     young: BTreeMap<K, V>,
     old: BTreeMap<K, V>,
     generation_max: usize,
 }
 
 impl<K: Ord + Clone, V: Default> Recent<K, V> {
-    pub(super) fn new(generation_max: usize) -> Self {
+    pub(crate) fn new(generation_max: usize) -> Self {
         Self { young: BTreeMap::new(), old: BTreeMap::new(), generation_max }
     }
 
     /// Changes an entry, which starts with the default value.
-    pub(super) fn update(&mut self, key: &K, change: impl FnOnce(&mut V)) {
+    pub(crate) fn update(&mut self, key: &K, change: impl FnOnce(&mut V)) {
         if let Some(value) = self.young.get_mut(key) {
             return change(value);
         }
@@ -27,12 +28,12 @@ impl<K: Ord + Clone, V: Default> Recent<K, V> {
         self.young.insert(key.clone(), value);
     }
 
-    pub(super) fn retain(&mut self, keeps: impl Fn(&K) -> bool) {
+    pub(crate) fn retain(&mut self, keeps: impl Fn(&K) -> bool) {
         self.young.retain(|key, _| keeps(key));
         self.old.retain(|key, _| keeps(key));
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.young.iter().chain(&self.old)
     }
 }
