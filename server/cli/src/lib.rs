@@ -65,6 +65,7 @@ mod replay;
 mod reset;
 mod shell;
 mod show;
+mod slow_queries;
 mod source;
 mod template;
 #[cfg(test)]
@@ -134,6 +135,7 @@ enum Command {
     #[command(subcommand)]
     Region(region::Region),
     Top(top::Top),
+    SlowQueries(slow_queries::SlowQueries),
     #[command(subcommand)]
     Node(node::Node),
     DevCluster(dev_cluster::DevCluster),
@@ -212,6 +214,7 @@ fn run(program: &dyn Program, cli: Cli, matches: &ArgMatches) -> Result {
         Command::Cluster(args) => block_on(args.run(&global, &mut out))?,
         Command::Region(args) => block_on(args.run(&global, &mut out))?,
         Command::Top(args) => block_on(args.run(&global, &mut out))?,
+        Command::SlowQueries(args) => block_on(args.run(&global, &mut out))?,
         Command::Node(args) => block_on(args.run(&global, &mut out))?,
         Command::DevCluster(args) => block_on(args.run(&mut out))?,
         Command::Produce(args) => block_on(args.run(&global, &mut out))?,

@@ -13,6 +13,11 @@ fn any_node_serves_cursors_and_the_largest_documents() {
 }
 
 #[test]
+fn slow_queries_are_found_by_shape_and_get_an_index() {
+    drive("slow.py", "everything", 3, "256MiB");
+}
+
+#[test]
 fn no_node_uses_a_renamed_or_dropped_collection() {
     drive("cluster.py", "renames", 3, "256MiB");
 }

@@ -83,7 +83,7 @@ def check_activity(inspect):
     CLIENT.shop.command("profile", 0, slowms=0)
     CLIENT.shop.large.find_one({"text": HTML})
     CLIENT.shop.command("profile", 0, slowms=100)
-    inspect("slow", "slow", "evil.test")
+    inspect("slow", "slow", "evil.test", "?string", "COLLSCAN")
 
 
 def check_pages(ui, health):
