@@ -139,3 +139,7 @@ bench-bulk: build-dist ## Measure 1 MB batches against the disk, and device byte
 
 bench-resources: build-dist ## Memory, CPU and system calls beside Kafka, NATS and PostgreSQL [ARGS=]
 	$(TARGET)/dist/millpond bench resources --markdown docs/results/resources.md $(ARGS)
+
+bench-mongodb: build-dist ## CPU time and rates beside MongoDB; needs `mongod`, and 40 GB of disk [ARGS=]
+	PATH="$$PATH":$(TARGET)/tools/bin $(TARGET)/dist/millpond bench compare mongodb \
+		--markdown docs/results/mongodb.md $(or $(ARGS),--nodes 1 --nodes 3 --data small --data large)

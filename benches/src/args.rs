@@ -3,12 +3,14 @@
 mod bulk;
 mod compare;
 mod documents;
+mod mongodb;
 mod moves;
 mod resources;
 
 pub(crate) use bulk::BulkArgs;
 pub(crate) use compare::{Client, CompareArgs, OtherSystem};
 pub(crate) use documents::{DocumentsArgs, Workload};
+pub(crate) use mongodb::MongodbArgs;
 pub(crate) use moves::{GroupsArgs, GroupsPart, Move, MovesArgs};
 pub(crate) use resources::{ResourcesArgs, Subject};
 
@@ -73,10 +75,21 @@ pub(crate) enum Scenario {
     /// Measure the effect of many partitions on load and failover
     Groups(GroupsArgs),
     /// Compare Millpond with another system on the same disk, with the same clients
-    #[command(long_flag = "compare")]
-    Compare(CompareArgs),
+    #[command(long_flag = "compare", subcommand)]
+    Compare(Compared),
     /// Measure memory, CPU time and system calls per write, beside Kafka, NATS and PostgreSQL
     Resources(ResourcesArgs),
+}
+
+/// The comparisons.
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum Compared {
+    /// Compare with Apache Kafka, with a sync before each ack and with its defaults
+    Kafka(CompareArgs),
+    /// Compare with NATS, with a sync before each ack and with its defaults
+    Nats(CompareArgs),
+    /// Compare with MongoDB: loads, scans, joins, indexes, writes, transactions and a queue
+    Mongodb(MongodbArgs),
 }
 
 /// A scenario that puts load on a server.

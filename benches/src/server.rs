@@ -37,14 +37,19 @@ impl Placement {
     /// # Errors
     /// If a CPU list is invalid or names an unavailable CPU.
     pub(crate) fn of(args: &ServerArgs, allowed: &[usize]) -> Result<Self> {
-        let server = cpus(args.server_cpus.as_deref().unwrap_or("1"), allowed)?;
-        if let Some(cpu) = args.client_cpus.iter().find(|cpu| !allowed.contains(cpu)) {
+        Self::on(args.server_cpus.as_deref(), &args.client_cpus, allowed)
+    }
+
+    /// Like [`Self::of`], from the values of `--server-cpus` and `--client-cpus`.
+    pub(crate) fn on(server: Option<&str>, client: &[usize], allowed: &[usize]) -> Result<Self> {
+        let server = cpus(server.unwrap_or("1"), allowed)?;
+        if let Some(cpu) = client.iter().find(|cpu| !allowed.contains(cpu)) {
             bail!("CPU {cpu} is not available; allowed CPUs: {allowed:?}");
         }
-        let client = if args.client_cpus.is_empty() {
+        let client = if client.is_empty() {
             allowed.iter().copied().filter(|cpu| !server.contains(cpu)).collect()
         } else {
-            args.client_cpus.clone()
+            client.to_vec()
         };
         // If the server has all CPUs, `client` is empty and the generator uses one unpinned thread.
         Ok(Self { server, client })

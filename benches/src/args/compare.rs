@@ -1,4 +1,4 @@
-//! Command-line arguments of `millpond bench compare`.
+//! Command-line arguments of `millpond bench compare kafka` and `nats`.
 
 use super::OutArgs;
 use crate::units;
@@ -10,8 +10,8 @@ pub(super) const KAFKA_VERSION: &str = "4.1.1";
 /// Default version of the NATS server.
 pub(super) const NATS_VERSION: &str = "2.15.2";
 
-/// A system that Millpond is compared with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+/// A broker that Millpond is compared with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OtherSystem {
     /// Apache Kafka: with a sync before each ack, and at its defaults.
     Kafka,
@@ -39,16 +39,13 @@ impl Client {
     }
 }
 
-/// Arguments of the comparison with another system.
+/// Arguments of the comparison with another broker.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Needs a JDK (17 or newer) and Maven; librdkafka also needs Python with venv, and
 NATS needs Go. Downloads are kept. The exit code is 1 if a run fails, not if
 Millpond is slower.")]
 pub(crate) struct CompareArgs {
-    /// Other system: kafka or nats, with a sync before each ack and with its defaults
-    #[arg(value_enum, hide_possible_values = true)]
-    pub rival: OtherSystem,
     /// Number of rounds, each with one run of every system
     #[arg(long, default_value = "3", value_parser = units::positive, value_name = "N")]
     pub rounds: usize,

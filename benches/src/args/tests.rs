@@ -33,9 +33,10 @@ fn compare_parses_as_subcommand_or_flag() {
     for line in [["bench", "compare", "kafka"], ["bench", "--compare", "kafka"]] {
         let cli =
             Cli::try_parse_from(line.iter().chain(&["--rounds", "1"])).map_err(|e| e.to_string());
-        let Scenario::Compare(args) = cli.expect("a valid command line").bench.scenario else {
+        let scenario = cli.expect("a valid command line").bench.scenario;
+        let Scenario::Compare(Compared::Kafka(args)) = scenario else {
             panic!("expected the compare scenario")
         };
-        assert_eq!((args.rival, args.rounds), (OtherSystem::Kafka, 1));
+        assert_eq!(args.rounds, 1);
     }
 }

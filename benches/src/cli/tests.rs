@@ -14,10 +14,11 @@ fn help_matches_golden_files() {
     let mut names: Vec<_> = root.get_subcommands().map(Command::get_name).chain([""]).collect();
     // These have the options of `produce`.
     names.retain(|name| !["consume", "end-to-end", "replay"].contains(name));
+    names.extend(["compare kafka", "compare mongodb"]);
     for &name in &names {
         let help = parse(&format!("{name} --help")).expect_err("help ends parsing").to_string();
-        let path =
-            golden.join(format!("help-{}.txt", if name.is_empty() { "bench" } else { name }));
+        let file = if name.is_empty() { "bench".into() } else { name.replace(' ', "-") };
+        let path = golden.join(format!("help-{file}.txt"));
         if std::env::var_os("UPDATE").is_some() {
             fs::write(&path, &help).expect("the repository can be written");
         }
@@ -28,7 +29,9 @@ fn help_matches_golden_files() {
 
 #[test]
 fn every_option_has_a_short_help_text() {
-    for arg in command().get_subcommands().flat_map(Command::get_arguments) {
+    let root = command();
+    let nested = root.get_subcommands().flat_map(Command::get_subcommands);
+    for arg in root.get_subcommands().chain(nested).flat_map(Command::get_arguments) {
         let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
         let is_short = (1..=140).contains(&help.chars().count()) && arg.get_long_help().is_none();
         assert!(arg.is_hide_set() || is_short && !help.ends_with('.'), "{}: {help}", arg.get_id());

@@ -13,12 +13,14 @@
 //! - [`driver`]: load generators
 //! - [`figures`]: derived metrics
 //! - [`broker`]: the same systems for other benchmarks
+//! - [`mongodb`]: the comparison with MongoDB, which shares only the tools
 
 pub(crate) mod broker;
 mod driver;
 mod figures;
 mod kafka;
 mod millpond;
+pub(crate) mod mongodb;
 mod nats;
 mod system;
 mod tools;
@@ -74,22 +76,32 @@ const AGAINST_DEFAULTS: Targets = Targets {
 };
 
 /// Runs the comparison. All child processes are terminated afterwards, even on failure.
-pub(crate) fn run(args: &CompareArgs, common: &Common, progress: &ProgressBar) -> Result<Results> {
+pub(crate) fn run(
+    rival: OtherSystem,
+    args: &CompareArgs,
+    common: &Common,
+    progress: &ProgressBar,
+) -> Result<Results> {
     ensure!(
         (8..=1 << 20).contains(&args.record_size),
         "--record-size must be between 8 bytes and 1 MiB"
     );
-    command::run(1, compare(args, common, progress))
+    command::run(1, compare(rival, args, common, progress))
 }
 
-async fn compare(args: &CompareArgs, common: &Common, progress: &ProgressBar) -> Result<Results> {
+async fn compare(
+    rival: OtherSystem,
+    args: &CompareArgs,
+    common: &Common,
+    progress: &ProgressBar,
+) -> Result<Results> {
     let allowed = sys::cpus_allowed().context("reading the CPU affinity")?;
     let some = |named: &Option<String>| {
         named.as_deref().map_or_else(|| Ok(Vec::new()), |named| cpu_list(named, &allowed))
     };
     let (server_cpus, client_cpus) = (some(&args.server_cpus)?, some(&args.client_cpus)?);
     progress.set_message("checking dependencies");
-    let rivals = systems(args, &server_cpus, allowed.len()).await?;
+    let rivals = systems(rival, args, &server_cpus, allowed.len()).await?;
     let mut scratch = Scratch::new(args.dir.as_deref(), "compare", false)?;
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let facts = Facts::read(scratch.path(), since.as_millis() as u64);
@@ -133,6 +145,7 @@ async fn compare(args: &CompareArgs, common: &Common, progress: &ProgressBar) ->
 
 /// Returns the systems to compare, Millpond first, each with the targets against it.
 async fn systems(
+    rival: OtherSystem,
     args: &CompareArgs,
     server_cpus: &[usize],
     cpus_max: usize,
@@ -140,10 +153,10 @@ async fn systems(
     let cache = tools::cache_or_default(args.cache.as_deref())?;
     let jars = Jars::of(&tools::KAFKA, &args.kafka_version, &cache).await?;
     let mut drivers = Vec::new();
-    for client in clients(args)? {
+    for client in clients(rival, args)? {
         let program = match client {
             Client::Java => Program::Java(jars.clone(), driver::KAFKA),
-            Client::Librdkafka => Program::Python(tools::python(&cache).await?),
+            Client::Librdkafka => Program::Python(tools::python(&tools::CONFLUENT, &cache).await?),
         };
         drivers.push(Driver { name: client.name(), program });
     }
@@ -155,7 +168,7 @@ async fn systems(
         drivers: drivers.clone(),
     };
     let mut all: Vec<(Arc<dyn System>, Targets)> = vec![(Arc::new(ours), Targets::default())];
-    match args.rival {
+    match rival {
         OtherSystem::Kafka => {
             let kafka = |syncs| Kafka { jars: jars.clone(), syncs, drivers: drivers.clone() };
             all.push((Arc::new(kafka(kafka::SyncPolicy::EachAck)), AGAINST_SYNCED));
@@ -182,8 +195,8 @@ async fn systems(
 }
 
 /// Returns the requested clients, or by default all that both systems support.
-fn clients(args: &CompareArgs) -> Result<Vec<Client>> {
-    let all: &[Client] = match args.rival {
+fn clients(rival: OtherSystem, args: &CompareArgs) -> Result<Vec<Client>> {
+    let all: &[Client] = match rival {
         OtherSystem::Kafka => &[Client::Java, Client::Librdkafka],
         OtherSystem::Nats => &[Client::Java],
     };

@@ -1,4 +1,4 @@
-//! Finds or downloads the external dependencies of the comparison: Java, jars, the Python client
+//! Finds or downloads the external dependencies of the comparison: Java, jars, the Python clients
 //! and the NATS server.
 //!
 //! Downloads are cached. A cache entry is either complete or absent.
@@ -21,8 +21,6 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(900);
 const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum Java version of the Kafka 4 broker.
 const JAVA_MIN: u32 = 17;
-/// Confluent's Python client, which bundles librdkafka.
-const PYTHON_CLIENT: &str = "confluent-kafka==2.16.1";
 /// Go module path of the NATS server.
 const NATS_SERVER: &str = "github.com/nats-io/nats-server/v2";
 /// A set of Maven artifacts: a name and a POM that takes the version as a property.
@@ -32,6 +30,22 @@ pub(super) struct Artifacts(&'static str, &'static str);
 pub(super) const KAFKA: Artifacts = Artifacts("kafka", include_str!("clients/kafka.xml"));
 /// The client of NATS.
 pub(super) const NATS: Artifacts = Artifacts("nats", include_str!("clients/nats.xml"));
+
+/// A Python package.
+pub(super) struct Package {
+    requirement: &'static str,
+    /// What the user can do instead of installing it.
+    alternative: &'static str,
+}
+
+/// Confluent's Python client, which bundles librdkafka.
+pub(super) const CONFLUENT: Package = Package {
+    requirement: "confluent-kafka==2.16.1",
+    alternative: "leave librdkafka out: --clients java",
+};
+/// MongoDB's driver for Python.
+pub(super) const PYMONGO: Package =
+    Package { requirement: "pymongo==4.17.0", alternative: "name a Python with PyMongo: --python" };
 
 /// Returns the download cache directory: `given`, or else the default.
 pub(super) fn cache_or_default(given: Option<&Path>) -> Result<PathBuf> {
@@ -125,22 +139,23 @@ pub(super) async fn nats_server(version: &str, cache: &Path) -> Result<PathBuf> 
     Ok(dir.join("nats-server"))
 }
 
-/// Returns a Python interpreter with Confluent's client, installing it if it is not cached.
-pub(super) async fn python(cache: &Path) -> Result<PathBuf> {
-    let dir = cache.join(PYTHON_CLIENT.replace("==", "-"));
+/// Returns a Python interpreter with `package`, installing it if it is not cached.
+pub(super) async fn python(package: &Package, cache: &Path) -> Result<PathBuf> {
+    let Package { requirement, alternative } = package;
+    let dir = cache.join(requirement.replace("==", "-"));
     // A venv contains absolute paths, so it cannot be built elsewhere and renamed.
     let complete = dir.join("complete");
     if !complete.exists() {
-        let install = "install Python 3 with venv (Debian: python3-venv), or leave librdkafka out: \
-                 --clients java";
-        tool_output("python3", &["--version"], install).await?;
+        let install =
+            format!("install Python 3 with venv (Debian: python3-venv), or {alternative}");
+        tool_output("python3", &["--version"], &install).await?;
         let done = async {
             let mut venv = Command::new("python3");
             venv.args(["-m", "venv", "--clear"]).arg(&dir);
             run(venv).await.context(install)?;
             let mut pip = Command::new(dir.join("bin/python"));
-            pip.args(["-m", "pip", "install", "-q", "--disable-pip-version-check", PYTHON_CLIENT]);
-            run(pip).await.with_context(|| format!("fetching {PYTHON_CLIENT} with pip"))
+            pip.args(["-m", "pip", "install", "-q", "--disable-pip-version-check", requirement]);
+            run(pip).await.with_context(|| format!("fetching {requirement} with pip"))
         };
         let guard = PartialDir::new(&dir)?;
         done.await?;
@@ -218,7 +233,8 @@ async fn tool_output(program: &str, args: &[&str], advice: &str) -> Result<Strin
     Ok(output)
 }
 
-async fn read_stdout(process: &mut Process, at_most: Duration) -> Result<String> {
+/// Reads the output of a process until it closes it.
+pub(super) async fn read_stdout(process: &mut Process, at_most: Duration) -> Result<String> {
     let mut out = process.stdout().context("stdout is not a pipe")?;
     let mut output = Vec::new();
     timeout(at_most, out.read_to_end(&mut output))

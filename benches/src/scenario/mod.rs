@@ -13,7 +13,10 @@ mod load;
 mod suite;
 
 use crate::{
-    args::{BenchArgs, Common, LimitArgs, LoadArgs, OutArgs, Scenario},
+    args::{
+        BenchArgs, Common, CompareArgs, Compared, LimitArgs, LoadArgs, OtherSystem, OutArgs,
+        Scenario,
+    },
     chaos, command, compare, crash, documents,
     limit::{self, LimitSpec},
     machine::facts::Facts,
@@ -32,6 +35,9 @@ pub(crate) fn run(args: &BenchArgs, common: &Common) -> Result<()> {
             scenario(Bench::of(&args.server, common, progress)?, args)
         })
     };
+    let compared = |rival, args: &CompareArgs| {
+        publish(&args.out, common, |bar| compare::run(rival, args, common, bar))
+    };
     match &args.scenario {
         Scenario::Produce(args) => loaded(args, load::produce),
         Scenario::Consume(args) => loaded(args, load::consume),
@@ -40,9 +46,9 @@ pub(crate) fn run(args: &BenchArgs, common: &Common) -> Result<()> {
         Scenario::Bulk(args) => publish(&args.out, common, |bar| bulk::run(args, bar)),
         Scenario::Limit(args) => publish(&args.out, common, |bar| run_limit(args, bar)),
         Scenario::Suite(args) => publish(&args.out, common, |bar| suite::run(args, common, bar)),
-        Scenario::Compare(args) => {
-            publish(&args.out, common, |bar| compare::run(args, common, bar))
-        }
+        Scenario::Compare(Compared::Kafka(args)) => compared(OtherSystem::Kafka, args),
+        Scenario::Compare(Compared::Nats(args)) => compared(OtherSystem::Nats, args),
+        Scenario::Compare(Compared::Mongodb(args)) => compare::mongodb::run(args, common),
         Scenario::Crash(args) => crash::run(args, common),
         Scenario::Chaos(args) => chaos::run(args, common),
         Scenario::Moves(args) => moves::run(args, common),

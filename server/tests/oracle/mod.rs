@@ -3,8 +3,9 @@
 
 use crate::harness::{
     Node,
+    command::MILLPOND,
     program::{Program, tool},
-    server::{Server, ports},
+    server::{self, Server, ports},
 };
 use std::process::Command;
 
@@ -35,6 +36,20 @@ fn batches() {
         let args = [&node.core_address(0), &node.http, &operations, mongod];
         Program::python("mongo", "batches.py", &args).run();
     });
+}
+
+/// The benchmark fails if a work fails or the results differ. Its figures are ignored.
+#[test]
+fn benchmark_gets_the_same_results_from_both_systems() {
+    let mut dir = server::directory();
+    let paths = [dir.path().to_owned(), tool("bin/mongod"), tool("python/bin/python")];
+    let [data, mongod, python] = paths.map(|path| path.display().to_string());
+    let line = "compare mongodb --data small,large --scale 0.01 --server-cpus all";
+    let paths = ["--dir", &data, "--mongod", &mongod, "--python", &python, "--program", MILLPOND];
+    if let Err(error) = millpond_bench::cli::run_args(line.split(' ').chain(paths)) {
+        server::keep_and_print_logs(&mut dir);
+        panic!("{error:#}");
+    }
 }
 
 /// Defines a test for each script.
