@@ -366,18 +366,22 @@ fn idle_partitions_cost_no_entry_and_one_put_for_each_cut() {
         BTreeMap::from_iter(all.filter(|(_, count)| *count > 0))
     };
     cluster.nodes.run_for(30 * SECOND);
-    // The nodes record their disk generations in the catalog, with or without a backup.
-    let without = growth();
+    // Leaders are balanced for some minutes. After that, only the catalog grows: the nodes record
+    // their disk generations in it, with or without a backup.
+    let without = (0..10).map(|_| growth()).find(|growth| growth.len() == 3).unwrap();
     cluster.enable_backup(3600 * SECOND);
     cluster.flush();
     cluster.nodes.run_for(30 * SECOND);
     let (first, puts) = (cluster.flush().cut, bucket.puts.get());
-    assert_eq!((growth(), without.len()), (without.clone(), 3));
+    let with = growth();
+    assert!(with.keys().eq(without.keys()), "{} replicas have grown", with.len());
+    // A minute can include two rounds of those records.
+    assert!(with.values().all(|entries| *entries <= 2 * 3), "{with:?}");
     let cuts = cluster.flush().cut - first;
     assert!(cuts >= 12);
     // Each cut is one object, and each entry of the catalog can add another.
     let extra = bucket.puts.get() - puts - cuts;
-    assert!(extra <= without[&(NodeId(1), META_GROUP)].min(cuts), "{extra} for {without:?}");
+    assert!(extra <= with[&(NodeId(1), META_GROUP)], "{extra} for {with:?}");
 }
 
 /// Appends a record to [`PLAIN`] on a single node, and returns the time after that.
