@@ -39,7 +39,9 @@ impl<'a> Cursor<'a> {
 
     /// Returns the current entry and those after it that need no read.
     #[inline]
-    pub(crate) fn rest_of_block(&self) -> Option<impl Iterator<Item = Entry<'_>>> {
+    pub(crate) fn rest_of_block(
+        &self,
+    ) -> Option<impl DoubleEndedIterator<Item = Entry<'_>> + Clone> {
         self.current.as_ref().map(BlockCursor::rest)
     }
 

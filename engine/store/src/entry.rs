@@ -15,7 +15,7 @@ use std::cmp::Reverse;
 
 /// Length of the incarnation and the tree at the start of a key.
 pub(crate) const PREFIX_BYTES: usize = 6;
-const HEADER_BYTES: usize = 16;
+pub(crate) const HEADER_BYTES: usize = 16;
 const TOMBSTONE: u32 = u32::MAX;
 
 /// Returns the bytes with which all keys of a tree start.

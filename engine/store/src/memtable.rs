@@ -5,7 +5,7 @@
 
 use crate::{
     block::Block,
-    entry::{Entry, SortKey},
+    entry::{Entry, HEADER_BYTES, SortKey},
     filter::{self, KeyHash},
     types::{Direction, Incarnation, Progress},
 };
@@ -18,6 +18,8 @@ const SMALL_ENTRY_BYTES: usize = 64;
 const PROGRESS_BYTES: usize = 112;
 /// Size at which a copy for a cursor ends.
 const COPY_BYTES: usize = if cfg!(test) { 256 } else { 4 << 10 };
+/// A search in a leaf first finds a part of so many slots.
+const PART_SLOTS: usize = if cfg!(test) { 4 } else { 16 };
 
 /// The place of an entry.
 #[derive(Clone, Copy)]
@@ -134,7 +136,20 @@ impl Memtable {
         let Some((_, others)) = self.leaves.split_last() else { return (0, 0) };
         let is_before = |slot: &Slot| is_before(self.entry(*slot).sort_key());
         let leaf = others.partition_point(|leaf| leaf.last().is_some_and(is_before));
-        (leaf, self.leaves[leaf].partition_point(is_before))
+        let (parts, rest) = self.leaves[leaf].as_chunks::<PART_SLOTS>();
+        self.prefetch(parts.iter().map(|part| &part[PART_SLOTS - 1]));
+        let part = parts.partition_point(|part| is_before(&part[PART_SLOTS - 1]));
+        let slots = parts.get(part).map_or(rest, |part| part);
+        self.prefetch(slots.iter());
+        (leaf, part * PART_SLOTS + slots.partition_point(is_before))
+    }
+
+    /// Loads the keys of entries into the CPU's cache. These misses overlap, unlike those of a binary
+    /// search.
+    fn prefetch<'a>(&self, slots: impl Iterator<Item = &'a Slot>) {
+        let byte =
+            |slot: &Slot| self.chunks[slot.chunk as usize][slot.start as usize + HEADER_BYTES];
+        std::hint::black_box(slots.fold(0, |all, slot| all ^ byte(slot)));
     }
 
     fn slot(&self, leaf: usize, index: usize) -> Option<Slot> {

@@ -305,9 +305,11 @@ impl<'a> PageBuilder<'a> {
         }
         let (mut entries, before) = (cursors[first].rest_of_block()?, self.rows.len());
         let mut entry = entries.next()?;
+        let is_within = entries.clone().next_back().is_some_and(|last| last.key < limit);
         while let Some(next) = entries.next()
-            && entry.key < limit
-            && entry.key != next.key
+            && (is_within || entry.key < limit)
+            // Neighbours mostly differ at their ends, which spares a call.
+            && (entry.key.last_chunk::<4>() != next.key.last_chunk() || entry.key != next.key)
             && entry.value.is_some()
             && (self.expired_before..=self.at).contains(&entry.time)
             && !self.is_full()

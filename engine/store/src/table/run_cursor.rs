@@ -37,7 +37,7 @@ impl BlockCursor {
 
     /// Returns the selected entry and those after it.
     #[inline]
-    pub(crate) fn rest(&self) -> impl Iterator<Item = Entry<'_>> {
+    pub(crate) fn rest(&self) -> impl DoubleEndedIterator<Item = Entry<'_>> + Clone {
         (self.index..self.block.len()).map(|index| self.block.entry(index))
     }
 
