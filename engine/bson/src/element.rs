@@ -43,6 +43,12 @@ impl<'a> Iterator for Elements<'a> {
     }
 }
 
+/// Whether the size of a value is a constant plus the length with which it begins.
+pub(crate) fn has_length(kind: Type) -> bool {
+    use Type::{Array, Binary, Code, CodeWithScope, DbPointer, Document, String, Symbol};
+    matches!(kind, Document | Array | CodeWithScope | String | Code | Symbol | Binary | DbPointer)
+}
+
 #[inline]
 fn value_len(kind: Type, bytes: &[u8]) -> Option<usize> {
     Some(match kind {

@@ -23,6 +23,7 @@ mod display;
 mod document;
 mod element;
 mod error;
+mod finder;
 pub mod json;
 pub mod key;
 mod macros;
@@ -43,6 +44,7 @@ pub use builder::{ArrayBuilder, DocumentBuilder, Encode};
 pub use decimal::{Decimal128, Rounding};
 pub use document::{Array, Document};
 pub use error::Error;
+pub use finder::{FieldFinder, RawField};
 pub use number::Number;
 pub use object_id::ObjectId;
 pub use order::{Collator, compare, compare_with};
@@ -50,7 +52,7 @@ pub use string::{Str, StrRef};
 pub use timestamp::Timestamp;
 pub use types::Type;
 pub use value::{CodeWithScope, DbPointer, IntoItems, Regex, Value};
-pub use view::{ArrayRef, DocumentRef, Fields, Items, RawField, ValueRef};
+pub use view::{ArrayRef, DocumentRef, Fields, Items, ValueRef};
 
 /// The size of the largest document that can be stored.
 pub const DOCUMENT_BYTES_MAX: usize = 16 << 20;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    Decimal128, Number, ObjectId, SUBTYPE_UUID, Str, StrRef, Timestamp, Type,
+    Decimal128, Number, ObjectId, SUBTYPE_UUID, StrRef, Timestamp, Type,
     element::{self, EMPTY, Element, Elements},
 };
 
@@ -367,28 +367,6 @@ impl<'a> DocumentRef<'a> {
         self.get(name).is_some()
     }
 
-    /// Sets each of `found` to the first field with the name at its place, in one pass.
-    #[inline]
-    pub fn find_all(self, names: &[Str], found: &mut [RawField<'a>]) {
-        found.fill(RawField::default());
-        let (mut elements, mut missing) = (self.elements(), names.len());
-        while missing > 0
-            && let (before, Some(element)) = (elements.rest, elements.next())
-        {
-            // Most names differ in their length or their first byte, which spares a call.
-            let is_named = |name: &Str| {
-                let (a, b) = (name.as_bytes(), element.name);
-                a.len() == b.len() && a.first() == b.first() && a == b
-            };
-            if let Some((_, field)) = names.iter().zip(&mut *found).find(|(name, _)| is_named(name))
-                && field.0.is_empty()
-            {
-                *field = RawField(&before[..before.len() - elements.rest.len()]);
-                missing -= 1;
-            }
-        }
-    }
-
     fn find(self, name: &[u8]) -> Option<ValueRef<'a>> {
         ValueRef::decode(self.elements().find(|element| element.name == name)?, self.owner)
     }
@@ -419,30 +397,6 @@ impl<'a> IntoIterator for DocumentRef<'a> {
 
     fn into_iter(self) -> Fields<'a> {
         self.iter()
-    }
-}
-
-/// The encoding of one field with its type and name. The default stands for a missing field.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RawField<'a>(&'a [u8]);
-
-impl<'a> RawField<'a> {
-    /// Borrows the bytes of another one. If they are malformed, the field is missing.
-    #[inline]
-    pub fn from_trusted(bytes: &'a [u8]) -> Self {
-        Self(bytes)
-    }
-
-    /// Returns the encoded bytes.
-    #[inline]
-    pub fn as_bytes(self) -> &'a [u8] {
-        self.0
-    }
-
-    /// Returns the value, unless the field is missing.
-    #[inline]
-    pub fn value(self) -> Option<ValueRef<'a>> {
-        ValueRef::decode(Elements { rest: self.0 }.next()?, None)
     }
 }
 

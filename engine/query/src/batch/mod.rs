@@ -12,7 +12,7 @@ mod top;
 use std::{ops::Range, rc::Rc};
 
 use bytes::Bytes;
-use millpond_bson::{Document, DocumentBuilder, DocumentRef, RawField, Str};
+use millpond_bson::{Document, DocumentBuilder, DocumentRef, FieldFinder, RawField, Str};
 
 use self::numbering::Numbering;
 pub(crate) use self::{column::Column, top::Top};
@@ -40,8 +40,9 @@ impl Batch {
     pub fn of(names: &[Str], documents: &[DocumentRef<'_>]) -> Self {
         assert!(documents.len() <= ROWS_MAX, "a batch has too many documents");
         let mut fields = vec![RawField::default(); names.len() * documents.len()];
+        let mut finder = FieldFinder::new(names);
         for (document, found) in documents.iter().zip(fields.chunks_mut(names.len().max(1))) {
-            document.find_all(names, found);
+            finder.find(*document, found);
         }
         let column = |(index, name): (usize, &Str)| {
             let rows = fields.chunks(names.len()).map(|found| found[index]);

@@ -30,7 +30,7 @@ pub(super) struct Group {
     id: Id,
     fields: Vec<(Str, Accumulator)>,
     /// The `_id` and the state of each field, by the key of the `_id`.
-    groups: BTreeMap<Vec<u8>, (Value, Vec<State>)>,
+    groups: BTreeMap<Key, (Value, Vec<State>)>,
     /// For each field, the values that it has taken from a document whose push was deferred.
     added: Vec<usize>,
     /// The memory of `groups`.
@@ -38,6 +38,22 @@ pub(super) struct Group {
     spec: Document,
     /// Takes the input once the groups have half of the available memory.
     overflow: Option<Overflow>,
+}
+
+/// The key of an `_id`. A copy of its first bytes decides most comparisons without a cache miss.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    head: (u64, u64),
+    bytes: Vec<u8>,
+}
+
+impl Key {
+    fn new(bytes: Vec<u8>) -> Self {
+        let (mut head, len) = ([0; 16], bytes.len().min(16));
+        head[..len].copy_from_slice(&bytes[..len]);
+        let head = u128::from_be_bytes(head);
+        Self { head: ((head >> 64) as u64, head as u64), bytes }
+    }
 }
 
 impl Group {
@@ -138,8 +154,13 @@ impl Group {
         bytes_max: usize,
         context: &Context,
     ) -> Result<()> {
-        let states =
-            states_of(self.groups.entry(key), &id, &self.fields, &mut self.memory_bytes, context)?;
+        let states = states_of(
+            self.groups.entry(Key::new(key)),
+            &id,
+            &self.fields,
+            &mut self.memory_bytes,
+            context,
+        )?;
         check_groups(self.memory_bytes, bytes_max, context)?;
         for (((_, accumulator), state), added) in
             self.fields.iter().zip(states).zip(&mut self.added)
@@ -187,7 +208,8 @@ impl Group {
         context.uninterrupted(0, || {
             for ((key, id), part) in ids.into_iter().zip(&parts) {
                 let bytes = &mut self.memory_bytes;
-                let states = states_of(self.groups.entry(key), &id, &self.fields, bytes, context)?;
+                let states =
+                    states_of(self.groups.entry(Key::new(key)), &id, &self.fields, bytes, context)?;
                 for ((_, accumulator), state) in self.fields.iter().zip(states) {
                     let other_bytes = *bytes - state.memory_bytes();
                     accumulator.add_rows(state, (batch, part), context)?;
@@ -210,7 +232,7 @@ impl Group {
         while let Some(overflow) = &mut self.overflow
             && let Some(Postponed { key, id, document }) =
                 overflow.peek(bytes_max.saturating_sub(self.memory_bytes), context)?
-            && self.groups.first_key_value().is_none_or(|(first, _)| *first >= key)
+            && self.groups.first_key_value().is_none_or(|(first, _)| first.bytes >= key)
         {
             let room = bytes_max.saturating_sub(overflow.memory_bytes());
             self.add(key, id, &document, room, context)?;
@@ -238,7 +260,7 @@ impl Group {
 
 /// Returns the states of a group, which is added to `memory_bytes` if it is new.
 fn states_of<'a>(
-    group: Entry<'a, Vec<u8>, (Value, Vec<State>)>,
+    group: Entry<'a, Key, (Value, Vec<State>)>,
     id: &Value,
     fields: &[(Str, Accumulator)],
     memory_bytes: &mut usize,
@@ -265,9 +287,9 @@ fn check_groups(bytes: usize, bytes_max: usize, context: &Context) -> Result<()>
     check_memory("$group", bytes, bytes_max)
 }
 
-fn group_bytes(key: &[u8], id: &Value, states: &[State]) -> usize {
+fn group_bytes(key: &Key, id: &Value, states: &[State]) -> usize {
     let state_bytes: usize = states.iter().map(State::memory_bytes).sum();
-    2 * ENTRY_BYTES + key.len() + id.byte_len() + size_of_val(states) + state_bytes
+    2 * ENTRY_BYTES + key.bytes.len() + id.byte_len() + size_of_val(states) + state_bytes
 }
 
 /// Replaces the codes that MongoDB reports differently within `$group`.

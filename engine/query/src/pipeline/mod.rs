@@ -376,7 +376,9 @@ impl Pipeline {
         if let (earlier, [Stage::Join(join), ..]) = self.stages.split_at_mut(index)
             && earlier.iter().all(|stage| matches!(stage, Stage::Join(_)))
         {
+            let other_bytes = self.stage_bytes - join.memory_bytes();
             join.look_ahead(&self.input.queue, &self.context);
+            self.stage_bytes = other_bytes + join.memory_bytes();
         }
         let flow =
             self.with_stage(index, |stage, room, context| stage.push(&document, room, context));

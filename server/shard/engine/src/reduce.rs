@@ -23,6 +23,9 @@ const EXAMINED_MAX: u64 = 1 << 20;
 const STAGES_BYTES_MAX: usize = 17 << 20;
 /// Memory of a page that counts as part of its request, as that of a plain page does.
 const UNCHARGED_BYTES_MAX: usize = 2 << 20;
+/// Groups may exceed the size limit by this factor. They take several times the size of their results,
+/// and a page that ends before its keys repeat has reduced nothing.
+const GROUPS_GROWTH: usize = 5;
 
 /// Reads one page, and returns the results of the stages in place of its documents.
 pub(crate) async fn scan(
@@ -60,6 +63,7 @@ async fn reduce(
         documents: Vec::new(),
         bytes: 0,
         largest_input: 0,
+        granted: 0,
         charge: shard.host.query_memory(),
     };
     let (mut page, held_max) = (Scanned::default(), scan.bytes_max.min(1 << 20) as usize);
@@ -74,9 +78,13 @@ async fn reduce(
         results.pull(shard, stages).await?;
         let (examined, keys) = (page.examined + input.examined, page.keys + input.keys);
         page = Scanned { examined, keys, ..input };
+        let held = stages.rest().stage_bytes() + results.bytes;
+        if held >= held_max && stages.needs_only_columns() {
+            results.ask_for(GROUPS_GROWTH * held_max);
+        }
         if page.resume_after.is_none()
             || examined.max(keys) >= EXAMINED_MAX
-            || stages.rest().stage_bytes() + results.bytes >= held_max
+            || held >= held_max + results.granted
             || shard.rt().mono() >= deadline
         {
             break;
@@ -98,10 +106,19 @@ struct Results {
     bytes: usize,
     /// The size of the largest document that the stages were given.
     largest_input: usize,
+    /// The memory by which the page may exceed its size limit.
+    granted: usize,
     charge: Charge,
 }
 
 impl Results {
+    /// Lets the page hold further memory, if that is free.
+    fn ask_for(&mut self, bytes: usize) {
+        if self.granted == 0 && bytes <= self.charge.limit(Activity::Running) / 2 {
+            self.granted = self.charge.resize(bytes, Activity::Running).map_or(0, |()| bytes);
+        }
+    }
+
     /// Works until the stages need input or have ended.
     async fn pull(
         &mut self,
@@ -114,7 +131,7 @@ impl Results {
         loop {
             let bytes = stages.rest().memory_bytes() + self.bytes;
             let charged = bytes.saturating_sub(UNCHARGED_BYTES_MAX + large_bytes);
-            self.charge.resize(charged, Activity::Running)?;
+            self.charge.resize(charged.max(self.granted), Activity::Running)?;
             shard.rt().yield_if_needed().await;
             match shard.evaluator.apply(stages, &(), |all, ()| all.rest().step()).await? {
                 Step::Document(result) if self.bytes <= STAGES_BYTES_MAX => {
