@@ -1,7 +1,8 @@
 //! The cache of decompressed blocks, with CLOCK eviction.
 //!
 //! Indexes and filters are cached like data, so their memory does not grow with the store. They
-//! survive more rounds of the clock, so that data is evicted first. A long scan evicts no data.
+//! survive more rounds of the clock, so that data is evicted first. A long scan evicts no data, and
+//! the data that it has added is evicted before the clock moves.
 
 use crate::{
     block::Block,
@@ -19,14 +20,17 @@ struct Slot {
     block: Rc<Block>,
     /// Rounds of the clock that the block survives without a hit.
     rounds: u8,
+    is_spare: bool,
 }
 
 #[derive(Default)]
 pub(crate) struct Cache {
     /// A hash map, because a get looks up two to four blocks in each run.
     slots: FxHashMap<Address, Slot>,
-    /// The addresses of `slots`, in the order in which the clock examines them.
+    /// The addresses of `slots` that are not spare, in the order in which the clock examines them.
     clock: BTreeSet<Address>,
+    /// The data blocks that only long scans have read.
+    spare: BTreeSet<Address>,
     /// The slot that the clock examined last.
     hand: Address,
     bytes: usize,
@@ -55,6 +59,10 @@ impl Cache {
     pub(crate) fn get(&mut self, address: Address) -> Option<Rc<Block>> {
         let slot = self.slots.get_mut(&address)?;
         slot.rounds = initial_rounds(&slot.block) + 2;
+        if std::mem::take(&mut slot.is_spare) {
+            self.spare.remove(&address);
+            self.clock.insert(address);
+        }
         Some(Rc::clone(&slot.block))
     }
 
@@ -65,39 +73,51 @@ impl Cache {
 
     /// Adds a block and evicts others, unless the block is larger than the cache.
     pub(crate) fn insert(&mut self, address: Address, block: Rc<Block>) {
-        let Some(others_max) = self.bytes_max.checked_sub(cost(&block)) else { return };
+        self.add(address, Slot { rounds: initial_rounds(&block), block, is_spare: false });
+    }
+
+    fn add(&mut self, address: Address, slot: Slot) {
+        let Some(others_max) = self.bytes_max.checked_sub(cost(&slot.block)) else { return };
         self.remove(address);
         self.shrink_to(others_max);
-        self.bytes += cost(&block);
-        self.clock.insert(address);
-        self.slots.insert(address, Slot { rounds: initial_rounds(&block), block });
+        self.bytes += cost(&slot.block);
+        self.order_of(&slot).insert(address);
+        self.slots.insert(address, slot);
+    }
+
+    fn order_of(&mut self, slot: &Slot) -> &mut BTreeSet<Address> {
+        if slot.is_spare { &mut self.spare } else { &mut self.clock }
     }
 
     /// Adds a block that may not be read again. Data is added only if nothing must be evicted.
     pub(crate) fn warm(&mut self, address: Address, block: Rc<Block>) {
-        if block.kind() != Kind::Data || self.bytes + cost(&block) <= self.bytes_max {
+        if block.kind() != Kind::Data {
             self.insert(address, block);
+        } else if self.bytes + cost(&block) <= self.bytes_max {
+            self.add(address, Slot { rounds: 0, block, is_spare: true });
         }
     }
 
     /// Removes all blocks of a file.
     pub(crate) fn remove_file(&mut self, file_id: u64) {
         let file = Address { file_id, position: 0 }..Address { file_id, position: u64::MAX };
-        while let Some(&address) = self.clock.range(file.clone()).next() {
+        while let Some(&address) =
+            self.clock.range(file.clone()).chain(self.spare.range(file.clone())).next()
+        {
             self.remove(address);
         }
     }
 
     fn remove(&mut self, address: Address) {
         if let Some(slot) = self.slots.remove(&address) {
-            self.clock.remove(&address);
+            self.order_of(&slot).remove(&address);
             self.bytes -= cost(&slot.block);
         }
     }
 
     fn shrink_to(&mut self, bytes: usize) {
         while self.bytes > bytes {
-            match self.sweep() {
+            match self.spare.last().copied().or_else(|| self.sweep()) {
                 Some(victim) => self.remove(victim),
                 // No block is at position 0, so the next sweep starts with the first slot.
                 None => self.hand = Address::default(),

@@ -42,6 +42,23 @@ fn point_reads_keep_their_blocks_beside_a_long_scan() {
 }
 
 #[test]
+fn shrinking_cache_first_gives_up_what_a_long_scan_has_added() {
+    simulate(async |node| {
+        let (store, incarnation) = large_store(&node).await?;
+        let hot = || (0..100).map(|n| 199 * n);
+        reads_of(&store, incarnation, hot()).await?;
+        for _ in 0..5 {
+            store.set_idle_memory(8 << 20);
+            scan_all(&store, Scan { is_bulk: true, ..Scan::all(incarnation, TREE) }).await?;
+            assert!(store.stats().memory_bytes > 4 << 20);
+            (0..8).for_each(|_| store.set_idle_memory(0));
+        }
+        assert_eq!(reads_of(&store, incarnation, hot()).await?, 0);
+        Ok(())
+    });
+}
+
+#[test]
 fn cache_borrows_half_of_the_idle_memory_and_returns_it() {
     simulate(async |node| {
         let (store, incarnation) = large_store(&node).await?;
