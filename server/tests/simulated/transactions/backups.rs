@@ -372,7 +372,8 @@ fn idle_partitions_cost_no_entry_and_one_put_for_each_cut() {
     cluster.enable_backup(3600 * SECOND);
     cluster.flush();
     cluster.nodes.run_for(30 * SECOND);
-    let (first, puts) = (cluster.flush().cut, bucket.puts.get());
+    let catalog = || entries()[&(NodeId(1), META_GROUP)].0;
+    let (first_entry, first, puts) = (catalog(), cluster.flush().cut, bucket.puts.get());
     let with = growth();
     assert!(with.keys().eq(without.keys()), "{} replicas have grown", with.len());
     // A minute can include two rounds of those records.
@@ -381,7 +382,7 @@ fn idle_partitions_cost_no_entry_and_one_put_for_each_cut() {
     assert!(cuts >= 12);
     // Each cut is one object, and each entry of the catalog can add another.
     let extra = bucket.puts.get() - puts - cuts;
-    assert!(extra <= with[&(NodeId(1), META_GROUP)], "{extra} for {with:?}");
+    assert!(extra <= (catalog() - first_entry).min(cuts), "{extra} for {cuts} cuts");
 }
 
 /// Appends a record to [`PLAIN`] on a single node, and returns the time after that.
