@@ -264,7 +264,8 @@ impl Context {
 
     /// Returns bytes that order as [`compare`](Self::compare) orders values.
     pub fn key<'a>(&self, value: impl Into<ValueRef<'a>>) -> Vec<u8> {
-        let mut out = Vec::with_capacity(16);
+        let value = value.into();
+        let mut out = Vec::with_capacity(16 + value.as_string().map_or(0, |text| text.len()));
         key::append_with(&mut out, value, key::Direction::Ascending, self.collator());
         out
     }

@@ -40,19 +40,25 @@ pub(super) struct Group {
     overflow: Option<Overflow>,
 }
 
-/// The key of an `_id`. A copy of its first bytes decides most comparisons without a cache miss.
+/// The key of an `_id`, with its first bytes inline: most comparisons then miss no cache line.
+///
+/// Padding with zeros keeps keys apart, because none is a prefix of another.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
-    head: (u64, u64),
-    bytes: Vec<u8>,
+    head: [u64; 3],
+    tail: Option<Box<[u8]>>,
 }
 
 impl Key {
-    fn new(bytes: Vec<u8>) -> Self {
-        let (mut head, len) = ([0; 16], bytes.len().min(16));
-        head[..len].copy_from_slice(&bytes[..len]);
-        let head = u128::from_be_bytes(head);
-        Self { head: ((head >> 64) as u64, head as u64), bytes }
+    fn new(bytes: &[u8]) -> Self {
+        let mut words = [[0; 8]; 3];
+        let (head, tail) = bytes.split_at(bytes.len().min(size_of_val(&words)));
+        words.as_flattened_mut()[..head.len()].copy_from_slice(head);
+        Self { head: words.map(u64::from_be_bytes), tail: (!tail.is_empty()).then(|| tail.into()) }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        size_of_val(&self.head) + self.tail.as_ref().map_or(0, |tail| tail.len())
     }
 }
 
@@ -139,7 +145,7 @@ impl Group {
             return overflow.push(document, group, room, context);
         }
         let (id, key) = group()?;
-        self.add(key, id, document, bytes_max, context)?;
+        self.add(&key, id, document, bytes_max, context)?;
         if context.allows_disk_use() && self.memory_bytes > bytes_max / 2 {
             self.overflow = Some(Overflow::new(&self.spec));
         }
@@ -148,7 +154,7 @@ impl Group {
 
     fn add(
         &mut self,
-        key: Vec<u8>,
+        key: &[u8],
         id: Value,
         document: &Document,
         bytes_max: usize,
@@ -208,8 +214,13 @@ impl Group {
         context.uninterrupted(0, || {
             for ((key, id), part) in ids.into_iter().zip(&parts) {
                 let bytes = &mut self.memory_bytes;
-                let states =
-                    states_of(self.groups.entry(Key::new(key)), &id, &self.fields, bytes, context)?;
+                let states = states_of(
+                    self.groups.entry(Key::new(&key)),
+                    &id,
+                    &self.fields,
+                    bytes,
+                    context,
+                )?;
                 for ((_, accumulator), state) in self.fields.iter().zip(states) {
                     let other_bytes = *bytes - state.memory_bytes();
                     accumulator.add_rows(state, (batch, part), context)?;
@@ -232,10 +243,10 @@ impl Group {
         while let Some(overflow) = &mut self.overflow
             && let Some(Postponed { key, id, document }) =
                 overflow.peek(bytes_max.saturating_sub(self.memory_bytes), context)?
-            && self.groups.first_key_value().is_none_or(|(first, _)| first.bytes >= key)
+            && self.groups.first_key_value().is_none_or(|(first, _)| *first >= Key::new(&key))
         {
             let room = bytes_max.saturating_sub(overflow.memory_bytes());
-            self.add(key, id, &document, room, context)?;
+            self.add(&key, id, &document, room, context)?;
             self.overflow.iter_mut().for_each(Overflow::advance);
         }
         Ok(())
@@ -289,7 +300,7 @@ fn check_groups(bytes: usize, bytes_max: usize, context: &Context) -> Result<()>
 
 fn group_bytes(key: &Key, id: &Value, states: &[State]) -> usize {
     let state_bytes: usize = states.iter().map(State::memory_bytes).sum();
-    2 * ENTRY_BYTES + key.bytes.len() + id.byte_len() + size_of_val(states) + state_bytes
+    2 * ENTRY_BYTES + key.memory_bytes() + id.byte_len() + size_of_val(states) + state_bytes
 }
 
 /// Replaces the codes that MongoDB reports differently within `$group`.

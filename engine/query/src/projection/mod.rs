@@ -15,6 +15,10 @@ use self::{
 };
 use crate::{Context, Fields, Path, Result, error::fail, filter};
 
+/// A result up to this size is copied instead of shrunk. Shrinking bypasses the allocator's cache of
+/// small blocks, and took a quarter of the time of a `$set`.
+const COPIED_BYTES_MAX: usize = 1024;
+
 /// A parsed projection.
 #[derive(Debug)]
 pub struct Projection {
@@ -112,6 +116,9 @@ impl Projection {
         context.charge(out.byte_len() / 64)?;
         // Sorts and cursors count the length of a document, so it must not pin a larger buffer.
         let mut bytes = out.into_vec();
+        if bytes.len() <= COPIED_BYTES_MAX {
+            bytes = bytes.clone();
+        }
         bytes.shrink_to_fit();
         Ok(Document::from_trusted(bytes))
     }
