@@ -75,6 +75,8 @@ use crate::{
     request::{Request, Requester, Response},
 };
 
+/// The queued documents that one subquery of a join serves at most.
+const AHEAD_DOCUMENTS_MAX: usize = 256;
 /// The memory that the stages may hold, unless [`Pipeline::set_memory_limit`] is called.
 pub const MEMORY_BYTES_DEFAULT: usize = 100 << 20;
 
@@ -372,14 +374,28 @@ impl Pipeline {
         Ok(())
     }
 
-    fn deliver(&mut self, index: usize, document: Document) -> Result<()> {
+    /// If the stage `index` is a join after only filters and joins, shows it the queued documents.
+    fn look_ahead(&mut self, index: usize) {
         if let (earlier, [Stage::Join(join), ..]) = self.stages.split_at_mut(index)
-            && earlier.iter().all(|stage| matches!(stage, Stage::Join(_)))
+            && earlier.iter().all(|stage| matches!(stage, Stage::Join(_) | Stage::Match(_)))
         {
+            let passes = |document: &&Document| {
+                earlier.iter().all(|stage| match stage {
+                    Stage::Match(filter) => {
+                        filter.matches(document, &self.context).unwrap_or(false)
+                    }
+                    _ => true,
+                })
+            };
             let other_bytes = self.stage_bytes - join.memory_bytes();
-            join.look_ahead(&self.input.queue, &self.context);
+            let later = self.input.queue.iter().take(AHEAD_DOCUMENTS_MAX).filter(passes);
+            join.look_ahead(later, &self.context);
             self.stage_bytes = other_bytes + join.memory_bytes();
         }
+    }
+
+    fn deliver(&mut self, index: usize, document: Document) -> Result<()> {
+        self.look_ahead(index);
         let flow =
             self.with_stage(index, |stage, room, context| stage.push(&document, room, context));
         if flow.as_ref().is_err_and(Error::is_deferred) {

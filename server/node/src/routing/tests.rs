@@ -130,9 +130,9 @@ fn scan_of_100_pages_parses_its_filter_once_and_copies_only_matches() {
         let expected = (1009..3000).step_by(10).map(|id| doc! {"_id": id, "n": 9});
         assert_eq!(results, Vec::from_iter(expected));
         let after = docs.core.shards.snapshot();
-        // One read is the request for the plan. The first match of each page needs no copy.
+        // One read is the request for the plan. Cached columns serve most pages, which then copy nothing.
         assert_eq!((after.reads - before.reads, after.examined - before.examined), (101, 2001));
-        assert_eq!((after.stages_parsed, after.copied), (1, 100));
+        assert_eq!((after.stages_parsed, after.copied), (1, 5));
     });
 }
 
@@ -166,7 +166,7 @@ fn explain_counts_each_stage_and_its_subqueries() {
         let explained =
             docs.queries().explain(query.expect("planned"), true).await.expect("executed");
         let subqueries =
-            doc! {"count": 200, "collectionScans": 0, "keysExamined": 0, "docsExamined": 200};
+            doc! {"count": 8, "collectionScans": 0, "keysExamined": 0, "docsExamined": 200};
         let expected = doc! {
             "rules": ["early_filters", "scan_filter", "filter_at_shard"],
             "scan": {"ids": "all", "filter": {"n": 9}, "keysExamined": 0, "docsExamined": 2001},

@@ -35,7 +35,8 @@ def lookup_uses_an_index():
     db.sacks.create_index("mill")
     all_forms_of_lookup_agree()
     [index] = db.sacks.aggregate([{"$indexStats": {}}, {"$match": {"name": "mill_1"}}])
-    assert index["accesses"]["ops"] >= 3 * 30, index
+    # A join without stages searches for several mills at once.
+    assert 2 * 30 < index["accesses"]["ops"] < 3 * 30, index
 
 
 def condition_guards_the_use_of_a_variable():

@@ -1,7 +1,5 @@
 //! `$lookup`: matches by the equality of two fields, by a pipeline, or by both.
 
-use std::collections::VecDeque;
-
 use millpond_bson::{Document, Str, Value, ValueRef};
 
 use super::{
@@ -25,8 +23,7 @@ const OPTIONS: Signature = signature(&[
     optional("pipeline"),
 ]);
 
-/// The documents, and the memory of their values, that one subquery serves at most.
-const AHEAD_DOCUMENTS_MAX: usize = 256;
+/// The memory of the values of later documents that one subquery serves at most.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug)]
@@ -87,12 +84,16 @@ impl Lookup {
 
     /// Lets the next search also find the matches of later documents. It takes no more of them than
     /// have been joined, because the query may end at any document.
-    pub(super) fn look_ahead(&mut self, later: &VecDeque<Document>, context: &Context) {
+    pub(super) fn look_ahead<'a>(
+        &mut self,
+        later: impl Iterator<Item = &'a Document>,
+        context: &Context,
+    ) {
         let is_due = self.started >= self.foreseen && self.foreign.searches_ahead();
         let Some((local, _)) = self.fields.as_ref().filter(|_| is_due) else { return };
         let (_evaluation, mut all, mut bytes) = (context.begin(), Vec::new(), 0);
         self.foreseen = self.started + 1;
-        for document in later.iter().take(self.started.min(AHEAD_DOCUMENTS_MAX)) {
+        for document in later.take(self.started) {
             // An error is left to the search for that document.
             let Ok(values) = values_of(document, local, context) else { break };
             bytes += values.iter().map(|it| size_of::<Value>() + it.byte_len()).sum::<usize>();

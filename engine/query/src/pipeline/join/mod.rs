@@ -19,7 +19,7 @@ mod subquery;
 mod table;
 mod union;
 
-use std::{collections::VecDeque, mem};
+use std::mem;
 
 use millpond_bson::{Array, ArrayBuilder, Document, ValueRef};
 
@@ -106,7 +106,11 @@ impl Join {
 
     /// Shows the documents that will probably be pushed after the next one, so that one subquery can
     /// serve many.
-    pub(super) fn look_ahead(&mut self, later: &VecDeque<Document>, context: &Context) {
+    pub(super) fn look_ahead<'a>(
+        &mut self,
+        later: impl Iterator<Item = &'a Document>,
+        context: &Context,
+    ) {
         if let Matches::Lookup(lookup) = &mut self.matches {
             lookup.look_ahead(later, context);
         }

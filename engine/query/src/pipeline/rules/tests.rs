@@ -284,7 +284,12 @@ fn random_queries_give_the_same_results_with_each_rule_switched_off() {
             0 => doc! {"$match": pick(&filters)},
             _ => pick(&stages).expect("a stage"),
         };
-        let query: Array = (0..=below(5)).map(stage).collect();
+        // Some rules apply only to two stages in a row, which chance rarely gives.
+        let with_next = |stage: Document| {
+            let unwinds = stage.contains_key("$lookup") && below(3) == 0;
+            [stage].into_iter().chain(unwinds.then(|| doc! {"$unwind": "$j"}))
+        };
+        let query: Array = (0..=below(5)).map(stage).flat_map(with_next).collect();
         let run = |cluster: Cluster, rules| {
             let context = context();
             let planned = cluster.plan(&query, rules, &context)?;
@@ -351,7 +356,10 @@ fn stages_report_their_properties() {
 
 #[test]
 fn counts_belong_to_the_stages_of_the_plan() {
-    let join = doc! {"from": "f", "localField": "n", "foreignField": "c", "as": "j"};
+    // With stages, each document has its own subquery.
+    let join = doc! {
+        "from": "f", "localField": "n", "foreignField": "c", "pipeline": [{"$limit": 2}], "as": "j",
+    };
     let stages = array![
         {"$match": {"n": {"$lt": 4}}}, {"$lookup": join}, {"$unwind": "$j"},
         {"$bucketAuto": {"groupBy": "$n", "buckets": 2}}, {"$limit": 1}, {"$out": "o"},
