@@ -185,7 +185,7 @@ impl Cluster {
         self.records(TOPIC)
             .iter()
             .for_each(|record| *partitions.entry(value_of(record)).or_default() += 1);
-        let committed = BTreeSet::from_iter(&ledger.consumed[&0]);
+        let committed = BTreeSet::from_iter(ledger.consumed.get(&0).into_iter().flatten());
         for (value, count) in &partitions {
             assert!(
                 *count == PARTITIONS && committed.contains(value),
