@@ -18,6 +18,8 @@ use std::{
 
 /// Estimated memory of a slot without its keys and its value.
 const SLOT_BYTES: usize = 192;
+/// The most small ranges that a new one replaces.
+const MERGED_MAX: usize = 64;
 
 struct Slot {
     /// The end of the range, whose start is the key of the slot.
@@ -28,6 +30,8 @@ struct Slot {
     bytes: usize,
     /// The value of [`Derived::uses`] when the slot was last added or found.
     used: Cell<u64>,
+    /// Whether the range had less than half a page of rows.
+    is_small: bool,
 }
 
 /// Notes the writes that a value may have missed since its rows began to be read.
@@ -69,11 +73,15 @@ impl Derived {
         Some(Rc::clone(&slot.value))
     }
 
-    /// Returns the first start or end of a range after `key`.
+    /// Returns the key at which a new range from `key` should end, so that it replaces no large one.
     pub(crate) fn next_edge(&self, key: &[u8]) -> Option<&[u8]> {
-        let later = || self.slots.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded)).next();
-        let end = self.containing(key).map(|(_, slot)| &slot.end);
-        end.or_else(|| Some(later()?.0)).map(Vec::as_slice)
+        if let Some((_, slot)) = self.containing(key).filter(|(_, slot)| !slot.is_small) {
+            return Some(&slot.end);
+        }
+        let later = self.slots.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
+        let mut later = later.enumerate();
+        let (_, (start, _)) = later.find(|(n, (_, slot))| !slot.is_small || *n == MERGED_MAX)?;
+        Some(start)
     }
 
     /// Notes the writes from `start` on, until the result is dropped.
@@ -86,10 +94,12 @@ impl Derived {
 
     /// Adds a value for the keys from the start of `watch` to `end`, in place of those that it
     /// overlaps. Does nothing if one of these keys was written meanwhile.
+    ///
+    /// Of two small neighbours the first is removed, so that the next scan makes one of both.
     pub(crate) fn insert(
         &mut self,
         (watch, end): (&Watch, Vec<u8>),
-        since: Time,
+        (since, is_small): (Time, bool),
         value: Rc<dyn Any>,
         value_bytes: usize,
     ) {
@@ -99,11 +109,17 @@ impl Derived {
             return;
         }
         self.remove_at(&watch.start);
+        let before = (Bound::Unbounded, Bound::Excluded(&watch.start[..]));
+        if let Some((start, previous)) = self.slots.range::<[u8], _>(before).next_back()
+            && (is_small && previous.is_small && previous.end == watch.start)
+        {
+            self.remove_at(&start.clone());
+        }
         let covered: Range<Vec<u8>> = watch.start.clone()..end.clone();
         let removed = self.slots.extract_if(covered, |_, _| true).map(|(_, slot)| slot.bytes);
         self.bytes = self.bytes + bytes - removed.sum::<usize>();
         let used = Cell::new(self.next_use());
-        self.slots.insert(watch.start.clone(), Slot { end, since, value, bytes, used });
+        self.slots.insert(watch.start.clone(), Slot { end, since, is_small, value, bytes, used });
         self.resize(self.bytes_max);
     }
 

@@ -18,6 +18,8 @@ pub struct PackedPage {
     end: Vec<u8>,
     /// `None` if a later read may find other rows without a further write.
     watch: Option<Rc<Watch>>,
+    /// Whether it is less than half full.
+    is_small: bool,
 }
 
 impl PackedPage {
@@ -32,7 +34,11 @@ impl PackedPage {
         let rows = scan::read_rows(shared, &Scan { upper, direction, ..scan.clone() }).await?;
         let expires = shared.config.expiry.iter().any(|expiry| expiry.tree == scan.tree);
         let watch = (!expires && !rows.has_later_versions).then_some(watch);
-        Ok(Self { end: rows.resume.as_deref().map_or(end, successor), rows, prefix, watch })
+        let is_small = rows.resume.is_none()
+            && rows.places.len() < scan.rows_max / 2
+            && rows.buffer.len() < scan.bytes_max / 2;
+        let end = rows.resume.as_deref().map_or(end, successor);
+        Ok(Self { end, rows, prefix, watch, is_small })
     }
 
     /// Returns the number of rows.
@@ -70,7 +76,7 @@ impl PackedPage {
     /// Lets the page end with a row. Panics beyond the last.
     pub fn end_with(&mut self, row: usize) {
         if row + 1 < self.len() {
-            self.end = successor(self.key(row));
+            (self.end, self.is_small) = (successor(self.key(row)), false);
             self.rows.places.truncate(row + 1);
         }
     }
@@ -78,7 +84,7 @@ impl PackedPage {
     pub(crate) fn keep(&self, shared: &Shared, value: Rc<dyn Any>, bytes: usize) {
         if let Some(watch) = &self.watch {
             let keys = (&**watch, [&self.prefix[..], &self.end].concat());
-            shared.derived.borrow_mut().insert(keys, self.rows.at, value, bytes);
+            shared.derived.borrow_mut().insert(keys, (self.rows.at, self.is_small), value, bytes);
             shared.divide_memory();
         }
     }

@@ -31,7 +31,7 @@ impl SlowQueries {
         }
         let queries = activity.slow_queries();
         if queries.is_empty() {
-            out.note("no query has been slow");
+            out.note("no query has been slow; the console and the log also list other commands");
         }
         for query in queries.iter().take(self.limit) {
             if out.json { out.value(&line(query))? } else { describe(query, out)? }
@@ -65,6 +65,7 @@ fn describe(query: &SlowQuery, out: &mut Out) -> Result {
     let [count, total, longest] = [query.count, query.total_ms, query.longest_ms].map(thousands);
     let [keys, documents, returned] =
         [query.keys_examined, query.documents_examined, query.returned].map(thousands);
+    let results = if query.returned == 1 { "result" } else { "results" };
     let shape = Document::from_bytes(query.shape.clone()).unwrap_or_default();
     let index = to_json(&query.proposed_index).map(|key| key.to_string());
     out.line(printable_name(&query.namespace))?;
@@ -72,7 +73,7 @@ fn describe(query: &SlowQuery, out: &mut Out) -> Result {
         ("shape", shape.to_string()),
         ("commands", format!("{count} in {total} ms, the longest {longest} ms")),
         ("plan", query.plan.clone()),
-        ("examined", format!("{keys} keys and {documents} documents for {returned} results")),
+        ("examined", format!("{keys} keys and {documents} documents for {returned} {results}")),
         ("proposed index", index.unwrap_or_default()),
     ] {
         if !text.is_empty() {

@@ -271,7 +271,12 @@ impl Shards<'_> {
     fn count_reads(self, response: &Response) {
         let mut examined = self.caller.examined.borrow_mut();
         match response {
-            Response::Scanned(page) => examined.count(page.keys, page.examined),
+            Response::Scanned(page) => {
+                let matches = page.stage_counts.first().copied();
+                let matches = matches.unwrap_or(page.documents.len() as u64);
+                examined.matches = examined.matches.saturating_add(matches);
+                examined.count(page.keys, page.examined);
+            }
             Response::Written(written) => written.examined.iter().for_each(|it| examined.add(it)),
             Response::Planned(planned) => {
                 examined.plan.get_or_insert_with(|| PlanSummary::of(&planned.access));

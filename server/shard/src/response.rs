@@ -54,6 +54,8 @@ pub struct Examined {
     pub keys: u64,
     /// Documents, whether or not they matched.
     pub documents: u64,
+    /// The documents that the filters of its scans have accepted, or that these left to the router.
+    pub matches: u64,
     /// The first of its plans.
     pub plan: Option<PlanSummary>,
 }

@@ -91,7 +91,7 @@ proto_enums! {
 
 proto_structs! {
     Written { 1: time, 2: joined, 3: outcomes, 4: examined }
-    Examined { 1: keys, 2: documents, 3: plan }
+    Examined { 1: keys, 2: documents, 3: plan, 4: matches }
     Outcome { 1: count, 2: modified, 3: upserted, 4: document, 5: error, 6: offer }
     Scanned { 1: time, 2: examined, 3: keys, 4: resume_after, 5: documents, 6: stage_counts }
     Totals { 1: documents, 2: bytes }

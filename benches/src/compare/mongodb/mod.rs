@@ -18,7 +18,7 @@ use crate::{
     server::Placement,
     sys,
 };
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::json;
 use std::{fs, path::Path, process::Stdio, time::Duration};
 use summary::{Inputs, Measured, Summary};
@@ -41,6 +41,10 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) fn run(args: &MongodbArgs, common: &Common) -> Result<()> {
     ensure!(args.scale > 0.0, "--scale must be above zero");
     ensure!(args.nodes.iter().all(|count| *count <= 7), "--nodes must be at most 7");
+    if let Some(path) = &args.markdown {
+        let opened = fs::OpenOptions::new().append(true).create(true).open(path);
+        opened.with_context(|| format!("writing {}", path.display()))?;
+    }
     let allowed = sys::cpus_allowed().context("reading the CPU affinity")?;
     let placement = Placement::on(args.server_cpus.as_deref(), &args.client_cpus, &allowed)?;
     let mut scratch = Scratch::inside(args.dir.as_deref(), "compare")?;
@@ -61,7 +65,7 @@ pub(crate) fn run(args: &MongodbArgs, common: &Common) -> Result<()> {
     });
     if done.is_err() && remove_all_but_logs(&dir) {
         scratch.keep();
-        return done.with_context(|| format!("the servers' logs are in {}", dir.display()));
+        return done.map_err(|why| anyhow!("{why:#}; the servers' logs are in {}", dir.display()));
     }
     done
 }

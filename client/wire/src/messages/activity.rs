@@ -187,10 +187,13 @@ pub struct SlowCommand {
     /// The documents that it has read.
     #[prost(uint64, tag = "12")]
     pub documents_examined: u64,
-    /// The documents that it has returned, counted, inserted or matched.
+    /// The documents that it has returned, inserted or matched.
     #[prost(uint64, tag = "13")]
     pub returned: u64,
     /// The key pattern of an index that would help, as BSON; empty if none would, or if it exists.
     #[prost(bytes = "bytes", tag = "14")]
     pub proposed_index: bytes::Bytes,
+    /// The documents that have passed its filter, or an upper bound of that.
+    #[prost(uint64, tag = "15")]
+    pub matches: u64,
 }

@@ -6,6 +6,7 @@
 use super::Batch;
 use crate::{
     Context, Result,
+    expression::writer::COPY_BYTES_PER_STEP,
     filter::{Matcher, Node, Predicate},
 };
 
@@ -53,6 +54,7 @@ pub(super) fn narrow(
             column.retain(mask, |top| Matcher::new(context).matches_below(top, rest, predicate))?;
         }
         _ => {
+            context.charge(batch.memory_bytes() / COPY_BYTES_PER_STEP)?;
             let rows = Vec::from_iter(super::selected(mask));
             for (row, document) in rows.iter().zip(batch.documents(&rows)) {
                 mask[usize::from(*row)] =

@@ -1,8 +1,8 @@
 //! Batches: some top-level fields of up to [`ROWS_MAX`] documents, as columns.
 //!
-//! A batch only saves work. An operation on it that fails or takes too long is given up, and the
-//! evaluator of single rows then processes the same documents and reports their errors. That
-//! evaluator is also the oracle of the tests.
+//! A batch only saves work. A filter or the key of a group that fails or takes too long is given up,
+//! and the evaluator of single rows then processes the same documents and reports their errors. Large
+//! values are left to it as well. That evaluator is also the oracle of the tests.
 
 mod column;
 mod filter;

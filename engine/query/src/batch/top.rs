@@ -7,6 +7,9 @@ use millpond_bson::{Str, Value, ValueRef, key::Direction};
 use super::{Batch, Row};
 use crate::{Context, Sort};
 
+/// Larger values are left to the sort, which counts the work of comparing them.
+const VALUE_BYTES_MAX: usize = 256;
+
 /// The best values so far. The sort itself still orders the rows that remain.
 #[derive(Debug)]
 pub(crate) struct Top {
@@ -47,10 +50,11 @@ impl Top {
             Direction::Ascending => context.compare(a, b),
             Direction::Descending => context.compare(b, a),
         };
-        // An array sorts by one of its items, and always remains.
-        let value_of = |row: &Row| {
-            Some(column.get(*row).unwrap_or_default()).filter(|it| it.as_array().is_none())
+        // An array sorts by one of its items. It always remains, as does a large value.
+        let is_compared = |value: &ValueRef<'_>| {
+            value.as_array().is_none() && value.byte_len() <= VALUE_BYTES_MAX
         };
+        let value_of = |row: &Row| Some(column.get(*row).unwrap_or_default()).filter(is_compared);
         let retain = |rows: &mut Vec<Row>, last: Option<&Value>, limit: Ordering| {
             let Some(last) = last.map(Value::view) else { return };
             rows.retain(|row| value_of(row).is_none_or(|value| order(value, last) <= limit));

@@ -187,9 +187,10 @@ impl Accumulator {
 
     /// Whether [`add_rows`](Self::add_rows) can replace [`add`](Self::add).
     pub(super) fn takes_columns(&self) -> bool {
-        use Kind::{AddToSet, Average, Extreme, PartialSum, Sum};
-        matches!(self.kind, Sum | Average | PartialSum | Extreme(_) | AddToSet)
-            && (self.input.as_field().is_some() || self.input.as_constant().is_some())
+        use Kind::{Average, Extreme, PartialSum, Sum};
+        let is_number = self.input.as_constant().is_some_and(|it| it.view().is_number());
+        matches!(self.kind, Sum | Average | PartialSum | Extreme(_))
+            && (is_number || self.input.as_field().is_some())
     }
 
     /// Adds rows of a batch that has the field of the input.

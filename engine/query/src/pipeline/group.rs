@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
-use millpond_bson::{Document, DocumentBuilder, Str, Value, ValueRef, doc};
+use millpond_bson::{Document, DocumentBuilder, DocumentRef, Str, Value, ValueRef, doc};
 
 use super::{
     accumulator::{Accumulator, Kind, Order, State},
@@ -23,7 +23,17 @@ use crate::{
 /// An estimate of how much of its state a group turns into its result in one step.
 const FINISHED_BYTES_PER_STEP: usize = 4;
 /// The most accumulators that take a whole batch in one step.
-const BATCH_FIELDS_MAX: usize = 32;
+const BATCH_FIELDS_MAX: usize = 16;
+/// The most values of one document that such a group keeps, in its `_id` and its accumulators.
+const BATCH_COPIES_MAX: usize = 8;
+/// The most memory of a batch that it takes. Only a large document makes a batch larger.
+const BATCH_BYTES_MAX: usize = 512 << 10;
+/// Operators whose results are small, whatever their arguments.
+const SCALAR_OPERATORS: &str = "$abs $add $ceil $dateToString $dateTrunc $dayOfMonth $dayOfWeek \
+    $dayOfYear $divide $eq $floor $gt $gte $hour $in $isoWeek $isoWeekYear $lt $lte $minute $mod $month \
+    $multiply $ne $round $size $subtract $toDate $toInt $toLong $trunc $type $week $year";
+/// A constant or a path in an `_id` counts as one value for each so many bytes.
+const COPY_BYTES: usize = 128;
 
 #[derive(Debug)]
 pub(super) struct Group {
@@ -182,14 +192,18 @@ impl Group {
         Ok(())
     }
 
-    /// Whether [`push_rows`](Self::push_rows) can take rows.
+    /// Whether [`push_rows`](Self::push_rows) can take rows. The groups are then at most a few times as
+    /// large as their input.
     pub(super) fn takes_columns(&self) -> bool {
+        let extremes = self.fields.iter().filter(|(_, it)| matches!(it.kind, Kind::Extreme(_)));
+        let id_copies = self.spec.get("_id").and_then(copies_in);
         self.fields.len() <= BATCH_FIELDS_MAX
             && self.fields.iter().all(|(_, it)| it.takes_columns())
+            && id_copies.is_some_and(|copies| copies + extremes.count() <= BATCH_COPIES_MAX)
     }
 
-    /// Adds rows of a batch, whatever memory they need. Returns false, and does nothing, if they have
-    /// to be pushed as documents.
+    /// Adds rows of a batch, without a check of the memory. Returns false, and does nothing, if they
+    /// have to be pushed as documents.
     pub(super) fn push_rows(
         &mut self,
         batch: &Batch,
@@ -199,9 +213,8 @@ impl Group {
         let mut fields = Fields::NONE;
         self.id.expression.add_reads(&mut fields);
         let keys = fields.names().and_then(|names| batch.select(names));
-        let Some(keys) = keys.filter(|_| self.takes_columns() && self.overflow.is_none()) else {
-            return Ok(false);
-        };
+        let fits = self.overflow.is_none() && batch.memory_bytes() <= BATCH_BYTES_MAX;
+        let Some(keys) = keys.filter(|_| fits && self.takes_columns()) else { return Ok(false) };
         let parts = keys.partition(rows);
         let firsts = keys.documents(&Vec::from_iter(parts.iter().map(|part| part[0])));
         let id_of = |document| {
@@ -266,6 +279,22 @@ impl Group {
 
     pub(super) fn memory_bytes(&self) -> usize {
         self.memory_bytes + self.overflow.as_ref().map_or(0, Overflow::memory_bytes)
+    }
+}
+
+/// Returns how many values of its input an expression can copy; `None` if that is not known.
+fn copies_in(spec: ValueRef<'_>) -> Option<usize> {
+    let sum = |fields: DocumentRef<'_>| fields.iter().map(|(_, it)| copies_in(it)).sum();
+    match spec {
+        ValueRef::Document(call) if syntax::is_call(spec) => {
+            let (name, _) = call.first()?;
+            let is_scalar = SCALAR_OPERATORS.split(' ').any(|it| name == it);
+            is_scalar.then_some(1 + spec.byte_len() / COPY_BYTES)
+        }
+        _ if spec.byte_len() > BATCH_COPIES_MAX * COPY_BYTES => None,
+        ValueRef::Document(fields) => sum(fields),
+        ValueRef::Array(items) => items.iter().map(copies_in).sum(),
+        _ => Some(1 + spec.byte_len() / COPY_BYTES),
     }
 }
 

@@ -374,18 +374,18 @@ impl Pipeline {
         Ok(())
     }
 
-    /// If the stage `index` is a join after only filters and joins, shows it the queued documents.
+    /// Shows the queued documents to the stage `index`, if it is a join that follows only filters and
+    /// then joins.
     fn look_ahead(&mut self, index: usize) {
-        if let (earlier, [Stage::Join(join), ..]) = self.stages.split_at_mut(index)
-            && earlier.iter().all(|stage| matches!(stage, Stage::Join(_) | Stage::Match(_)))
-        {
+        let (earlier, [Stage::Join(join), ..]) = self.stages.split_at_mut(index) else { return };
+        let filters = earlier.iter().map_while(|stage| match stage {
+            Stage::Match(filter) => Some(filter),
+            _ => None,
+        });
+        let keeps_key = |stage: &Stage| matches!(stage, Stage::Join(it) if !join.depends_on(it));
+        if earlier[filters.clone().count()..].iter().all(keeps_key) {
             let passes = |document: &&Document| {
-                earlier.iter().all(|stage| match stage {
-                    Stage::Match(filter) => {
-                        filter.matches(document, &self.context).unwrap_or(false)
-                    }
-                    _ => true,
-                })
+                filters.clone().all(|it| it.matches(document, &self.context).unwrap_or(false))
             };
             let other_bytes = self.stage_bytes - join.memory_bytes();
             let later = self.input.queue.iter().take(AHEAD_DOCUMENTS_MAX).filter(passes);

@@ -100,6 +100,22 @@ fn write_removes_only_the_kept_value_of_its_range() {
 }
 
 #[test]
+fn kept_ranges_merge_when_their_rows_are_deleted() {
+    simulate(async |node| {
+        let (store, incarnation) = large_store(&node).await?;
+        let scan = || Scan { rows_max: 100, ..Scan::all(incarnation, TREE) };
+        scan_through_cache(&store, scan()).await?;
+        let full_bytes = store.stats().derived_bytes;
+        for first in (0..19_900).step_by(100) {
+            write_all(&store, incarnation, first..first + 100, None).await?;
+            scan_through_cache(&store, scan()).await?;
+        }
+        assert!(store.stats().derived_bytes < full_bytes / 10, "{:?}", store.stats());
+        Ok(())
+    });
+}
+
+#[test]
 fn value_is_not_kept_if_its_range_was_written_after_the_page() {
     simulate(async |node| {
         let (store, incarnation) = large_store(&node).await?;

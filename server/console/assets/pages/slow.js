@@ -37,7 +37,7 @@ const work = (it) =>
   it.plan !== "" &&
   html`<code>${it.plan}</code>
     <div class="muted">
-      ${`${count(it.keysExamined)} keys, ${count(it.documentsExamined)} documents, ${count(it.returned)} results`}
+      ${`${count(it.keysExamined)} keys, ${count(it.documentsExamined)} documents, ${count(it.returned)} returned`}
     </div>`;
 
 function proposal({ namespace, proposedIndex }) {

@@ -76,7 +76,7 @@ pub(super) struct Call<'a> {
     replicas: Cell<Option<usize>>,
     /// Whether a statement of the command has failed, which aborts its transaction.
     pub(super) has_write_errors: Cell<bool>,
-    /// The documents that the command has returned, counted, inserted or matched.
+    /// The documents that the command has returned, inserted or matched.
     pub(super) returned: Cell<u64>,
     /// For a `getMore`: [`Batch::origin`] and [`Batch::awaits_data`].
     pub(super) origin: RefCell<Option<Document>>,

@@ -81,7 +81,7 @@ pub(super) async fn count(call: &Call<'_>) -> Result {
     let (namespace, find) = (call.namespace()?, read::count(call.request)?);
     let options = read_options(call, find.options);
     let counted = call.documents().queries().count(&namespace, &find.query, &options).await?;
-    call.returned.set(counted.value);
+    call.returned.set(1);
     Ok(Reply { time: Some(counted.time), ..doc! {"n": reply::count(counted.value)}.into() })
 }
 

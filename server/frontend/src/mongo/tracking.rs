@@ -149,6 +149,7 @@ impl Finished<'_> {
             keys_examined: examined.keys,
             documents_examined: examined.documents,
             returned: call.returned.get(),
+            matches: examined.matches,
             proposed_index: <_>::default(),
         };
         call.frontend.core.shared.history().add_slow_command(slow);

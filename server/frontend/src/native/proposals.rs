@@ -13,6 +13,11 @@ use std::collections::BTreeMap;
 const LISTING_NS_MAX: Nanos = 1_000_000_000;
 /// A query that reads at most so many documents or keys for each result needs no other index.
 const EXAMINED_PER_RESULT_MAX: u64 = 2;
+/// The same for each match of a summary. It scans columns, which is much faster than an index.
+const EXAMINED_PER_MATCH_MAX: u64 = 20;
+/// Commands and stages that summarize their matches.
+const SUMMARIES: [&str; 8] =
+    ["count", "distinct", "$bucket", "$bucketAuto", "$count", "$facet", "$group", "$sortByCount"];
 
 /// Sets [`SlowCommand::proposed_index`].
 pub(super) async fn add(frontend: &Frontend, commands: &mut [SlowCommand]) {
@@ -39,7 +44,18 @@ pub(super) async fn add(frontend: &Frontend, commands: &mut [SlowCommand]) {
 
 fn is_wasteful(slow: &SlowCommand) -> bool {
     let examined = slow.keys_examined.max(slow.documents_examined);
-    examined > slow.returned.saturating_mul(EXAMINED_PER_RESULT_MAX)
+    if is_summary(&Document::from_bytes(slow.shape.clone()).unwrap_or_default()) {
+        examined > slow.matches.saturating_mul(EXAMINED_PER_MATCH_MAX)
+    } else {
+        examined > slow.returned.saturating_mul(EXAMINED_PER_RESULT_MAX)
+    }
+}
+
+fn is_summary(shape: &Document) -> bool {
+    let stages = shape.get("pipeline").and_then(ValueRef::as_array).unwrap_or_default();
+    let stages = stages.iter().filter_map(|stage| stage.as_document()?.first()?.0.as_str());
+    let mut names = stages.chain(shape.get("command").and_then(ValueRef::as_str));
+    names.any(|name| SUMMARIES.contains(&name))
 }
 
 /// Returns the options and the indexes of a collection; `None` for a view, or after a failure.

@@ -14,6 +14,8 @@ use millpond_telemetry::metrics::{
 use millpond_wire::messages::DescribeGroup;
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
+/// Idle memory that is left for what no budget counts, such as the free blocks of the allocator.
+const NEVER_LENT_BYTES: u64 = 48 << 20;
 /// Reporting interval.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Reports between refreshes of the expensive metrics: consumer lag (which calls other cores),
@@ -51,7 +53,7 @@ pub fn start(core: &Rc<Core>, busy: fn(&Runtime) -> Nanos) {
                     (lags, snapshot.topics_left_out + left_out);
             }
             let idle_bytes = snapshot.memory_bytes_max.saturating_sub(snapshot.memory_bytes);
-            core.shards.set_idle_memory(idle_bytes as usize);
+            core.shards.set_idle_memory(idle_bytes.saturating_sub(NEVER_LENT_BYTES) as usize);
             core.shared.report(snapshot);
             if rt.core().0 == 0 {
                 core.shared.advance_history(core.record_ms());

@@ -145,7 +145,11 @@ impl<'a> Reader<'a> {
 
     /// Whether the reader returns each document of the store's pages, and no others.
     pub(crate) fn returns_whole_pages(&self) -> bool {
-        self.index.is_none() && self.replaced.is_none() && self.shard.membership.get().is_none()
+        self.index.is_none() && self.reads_stored_versions()
+    }
+
+    fn reads_stored_versions(&self) -> bool {
+        self.replaced.is_none() && self.shard.membership.get().is_none()
     }
 
     /// Returns the next key; `None` at the end, and where the reader [stops](Self::stopped_at).
@@ -229,8 +233,7 @@ impl<'a> Reader<'a> {
 
     /// Returns a scan of all keys of its tree, unless it reads other versions than the stored ones.
     pub(crate) fn stored_scan(&self) -> Option<Scan> {
-        let is_plain = self.replaced.is_none() && self.shard.membership.get().is_none();
-        is_plain.then(|| self.cursor.scan_of(KeyRange::all()))
+        self.reads_stored_versions().then(|| self.cursor.scan_of(KeyRange::all()))
     }
 }
 

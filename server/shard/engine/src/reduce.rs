@@ -25,7 +25,7 @@ const STAGES_BYTES_MAX: usize = 17 << 20;
 const UNCHARGED_BYTES_MAX: usize = 2 << 20;
 /// Groups may exceed the size limit by this factor. They take several times the size of their results,
 /// and a page that ends before its keys repeat has reduced nothing.
-const GROUPS_GROWTH: usize = 5;
+const GROUPS_GROWTH: usize = 11;
 
 /// Reads one page, and returns the results of the stages in place of its documents.
 pub(crate) async fn scan(
@@ -112,9 +112,10 @@ struct Results {
 }
 
 impl Results {
-    /// Lets the page hold further memory, if that is free.
+    /// Lets the page hold up to so much further memory, as far as that is free.
     fn ask_for(&mut self, bytes: usize) {
-        if self.granted == 0 && bytes <= self.charge.limit(Activity::Running) / 2 {
+        if self.granted == 0 {
+            let bytes = bytes.min(self.charge.limit(Activity::Running) / 2);
             self.granted = self.charge.resize(bytes, Activity::Running).map_or(0, |()| bytes);
         }
     }

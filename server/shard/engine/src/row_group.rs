@@ -123,7 +123,8 @@ impl<'a> RowGroups<'a> {
             + batch.memory_bytes();
         let is_kept = ends.len() >= KEPT_ROWS_MIN || covered.end < range.end || earlier.is_some();
         let group = Rc::new(RowGroup { range: covered, batch, keys, ends });
-        if is_kept {
+        // An update that keeps the key does not write an index entry that lacks a copy.
+        if is_kept && (!documents.is_index || documents.loaded.is_empty()) {
             store.keep(page, Rc::clone(&group) as _, bytes);
         }
         Ok((group, documents))

@@ -145,6 +145,7 @@ fn responses_and_errors_round_trip() {
             examined: Some(Examined {
                 keys: 1,
                 documents: 2,
+                matches: 1,
                 plan: Some(PlanSummary::Indexes(vec![doc! { "a": 1 }])),
             }),
         })),

@@ -138,4 +138,17 @@ for number, collection in zip(range(operations), itertools.cycle(ours)):
     with_results += bool(found)
 stop.set()
 assert with_results > operations // 4, with_results
+
+# An index entry without a copy of its fields is not written when these change.
+notes, is_open = client.whole.notes, {"meta.shop": 1, "meta.state": "open"}
+notes.insert_many({"meta": {"shop": n % 2, "state": "open", "note": "x" * 600}} for n in range(200))
+notes.create_index("meta.shop")
+assert notes.count_documents(is_open) == 100
+notes.update_many({}, {"$set": {"meta.state": "done"}})
+assert notes.count_documents(is_open) == 0
+
+# A shard cannot spill, so a group that multiplies its input stays at the router.
+client.whole.tiny.insert_many({"n": n} for n in range(1100))
+by_range = [{"$group": {"_id": {"$range": ["$n", {"$add": ["$n", 1500]}]}}}, {"$count": "n"}]
+assert list(client.whole.tiny.aggregate(by_range)) == [{"n": 1100}]
 until(lambda: metric("batches_read") and metric("batches_cached"), "no scan has used batches")

@@ -94,9 +94,22 @@ def check_joins(db):
     stages = [{"$match": {"_id": {"$lt": 1000}}}, {"$lookup": join}, {"$project": {"tags": 1, "found.total": 1}}]
     results = list(db.orders.aggregate(stages))
     assert len(results) == 1000 and all(it["found"] == [{"total": it["tags"][1]}] for it in results)
-    explained = db.command("explain", {"aggregate": "orders", "pipeline": stages, "cursor": {}}, verbosity="executionStats")
-    subqueries = next(it["subqueries"] for it in explained["plan"]["atRouter"] if "$lookup" in it)
+    [subqueries] = subqueries_of(db, stages)
     assert subqueries["count"] < 30 and subqueries["docsExamined"] == 1000, subqueries
+
+    # Few documents have a key, and one key has many.
+    db.events.insert_many([{"k": n} for n in range(100)] + [{} if n % 2 else {"k": 12} for n in range(6000)])
+    db.events.create_index("k")
+    lookup = lambda local, output: {"$lookup": {"from": "events", "localField": local, "foreignField": "k", "as": output}}
+    [early] = subqueries_of(db, [lookup("_id", "e"), {"$unwind": "$e"}, {"$limit": 10}])
+    assert early["docsExamined"] < 1500, early
+    [_, chained] = subqueries_of(db, [{"$match": {"_id": {"$lt": 12}}}, lookup("_id", "e"), lookup("e.k", "f")])
+    assert chained["docsExamined"] == 12, chained
+
+
+def subqueries_of(db, stages):
+    explained = db.command("explain", {"aggregate": "orders", "pipeline": stages, "cursor": {}}, verbosity="executionStats")
+    return [it["subqueries"] for it in explained["plan"]["atRouter"] if "$lookup" in it]
 
 
 def check_sample(db):

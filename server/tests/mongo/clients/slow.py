@@ -78,7 +78,7 @@ def commands_report_their_work(db):
     for action, expected, results in [
         (lambda: db.items.find_one(5), ("IDHACK", 0, 1), {"nreturned": 1}),
         (lambda: db.items.find_one({"b": 5}), ("IXSCAN { b: 1 }", 1, 1), {"nreturned": 1}),
-        (lambda: db.command("count", "items", query={"a": 1}), ("COLLSCAN", 0, 300), {"nreturned": 100}),
+        (lambda: db.command("count", "items", query={"a": 1}), ("COLLSCAN", 0, 300), {"nreturned": 1}),
         (lambda: db.items.distinct("a"), ("COLLSCAN", 0, 300), {"nreturned": 3}),
         (lambda: list(db.items.aggregate(join)), ("IDHACK", 0, 301), {"nreturned": 1}),
         (lambda: db.items.update_one({"_id": 1}, {"$set": {"c": 1}}), ("IDHACK", 0, 1), {"nMatched": 1}),

@@ -5,9 +5,12 @@ Prints progress to standard error, and the tables as JSON to standard output.
 
 import json
 import math
+import os
 import signal
 import subprocess
 import sys
+import threading
+import time
 from pathlib import Path
 
 import pymongo
@@ -82,18 +85,27 @@ def version(program):
     return output.stdout.splitlines()[0].split()[-1].lstrip("v")
 
 
+def end_with(parent):
+    while os.getppid() == parent:
+        time.sleep(1)
+    os.kill(os.getpid(), signal.SIGTERM)
+
+
 def main(plan):
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    threading.Thread(target=end_with, args=[os.getppid()], daemon=True).start()
     systems = [f"{name} {version(program)}" for name, program in plan["systems"]]
     parts = plan["works"] or [""]
-    chosen = [work for work in WORKS if any(part in name for part in parts for name in work.rows)]
+    works = [work for work in WORKS if work.data_set in plan["data_sets"]]
+    names = [name for work in works for name in work.rows]
+    for part in parts:
+        if not any(part in name for name in names):
+            sys.exit("\n  ".join([f"--work {part} matches none of these:", *names]))
+    chosen = [work for work in works if any(part in name for part in parts for name in work.rows)]
     data, tables = Data(plan), []
     for data_set in plan["data_sets"]:
         if works := [work for work in chosen if work.data_set == data_set]:
             tables += [table(plan, data, data_set, nodes, works) for nodes in plan["nodes"]]
-    if not tables:
-        names = [work.rows[0] for work in WORKS if work.data_set in plan["data_sets"]]
-        sys.exit("\n  ".join(["--work matches none of these:", *names]))
     print(json.dumps({"pymongo": pymongo.version, "systems": systems, "tables": tables}))
 
 

@@ -10,9 +10,10 @@ from servers import CLIENTS
 QUIET_SHARE = 0.1
 QUIET_S = 0.2
 SETTLE_MAX_S = 60
-# A repeated read reports the median of this many rounds, of at least ROUND_S each.
+# A repeated read reports the cheapest of this many rounds, of at least ROUND_S each. The others may
+# include background work.
 ROUNDS = 3
-ROUND_S = 0.1
+ROUND_S = 0.5
 
 
 @dataclass
@@ -104,7 +105,7 @@ class Meter:
         finally:
             if engine:
                 self.servers.use_engine(None)
-        repeated = sorted(rounds, key=lambda measured: measured.cpu_s)[ROUNDS // 2]
+        repeated = min(rounds, key=lambda measured: measured.cpu_s)
         first.engine = repeated.engine = engine
         return [first, repeated] if cold else [repeated]
 

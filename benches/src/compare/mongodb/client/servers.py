@@ -123,7 +123,9 @@ class Servers:
     def check(self):
         for node, process in enumerate(self.processes):
             if process.poll() is not None:
-                raise Failure(f"node {node} has exited with status {process.returncode}")
+                log = (self.directory / f"node-{node}.log").read_text(errors="replace")
+                last = log.strip().rpartition("\n")[2]
+                raise Failure(f"node {node} has exited with status {process.returncode}: {last:.300}")
 
     def until(self, is_done):
         deadline, error = time.monotonic() + START_TIMEOUT_S, None

@@ -27,6 +27,8 @@ use crate::{
 const TABLE_SHARE: usize = 3;
 /// The size up to which documents of the table are copied into a subquery.
 const INLINE_BYTES_MAX: usize = 1 << 20;
+/// With more matches for each value, searching ahead saves little, and may read many in vain.
+const AHEAD_MATCHES_MAX: usize = 32;
 
 /// What one document requires of the foreign ones.
 #[derive(Debug)]
@@ -48,6 +50,8 @@ pub(super) struct Foreign {
     /// The keys of the values for which the table has all matches; `None` if it has all documents.
     loaded_keys: Option<BTreeSet<Vec<u8>>>,
     loaded_keys_bytes: usize,
+    /// The further matches that a table for `loaded_keys` may take. `None` once one had too many.
+    matches_left: Option<usize>,
     /// The search that has not begun.
     search: Option<Search>,
     /// Whether the last search had a condition on `key`.
@@ -91,6 +95,7 @@ impl Foreign {
             expected,
             loaded_keys,
             loaded_keys_bytes,
+            matches_left: Some(0),
             search: None,
             was_keyed: false,
             results,
@@ -101,7 +106,19 @@ impl Foreign {
     pub(super) fn searches_ahead(&self) -> bool {
         !self.has_stages()
             && !self.results.is_scan()
-            && (matches!(self.cache, Cache::Unneeded) || self.loaded_keys.is_some())
+            && self.matches_left.is_some()
+            && self.lacks_full_table()
+    }
+
+    /// Whether all foreign documents are neither loaded, nor being loaded, nor known not to fit.
+    fn lacks_full_table(&self) -> bool {
+        matches!(self.cache, Cache::Unneeded) || self.loaded_keys.is_some()
+    }
+
+    /// Drops the table, and all values that were expected.
+    fn reset_cache(&mut self, cache: Cache) {
+        (self.cache, self.expected) = (cache, Vec::new());
+        (self.loaded_keys, self.loaded_keys_bytes) = (None, 0);
     }
 
     /// Announces the values of the searches after the next one.
@@ -116,8 +133,8 @@ impl Foreign {
 
     /// Begins a search, for a stage that may hold `bytes_max`. The previous one must have ended.
     pub(super) fn start(&mut self, search: Search, bytes_max: usize) {
-        if matches!(self.cache, Cache::Unneeded) && self.was_keyed && self.results.is_scan() {
-            self.cache = Cache::Wanted;
+        if self.lacks_full_table() && self.was_keyed && self.results.is_scan() {
+            self.reset_cache(Cache::Wanted);
         }
         self.was_keyed = search.conditions.first().map(|first| &first.path) == self.key.as_ref();
         (self.search, self.cache_bytes_max) = (Some(search), bytes_max / TABLE_SHARE);
@@ -150,7 +167,8 @@ impl Foreign {
         }
         let conditions = vec![Condition { path: first.path.clone(), values }];
         self.results.open(self.subquery_for(&Search { conditions, variables: doc! {} }, context)?);
-        (self.cache, self.expected) = (Cache::Loading(Table::default()), Vec::new());
+        self.reset_cache(Cache::Loading(Table::default()));
+        self.matches_left = Some(AHEAD_MATCHES_MAX * keys.len());
         (self.loaded_keys, self.loaded_keys_bytes) = (Some(keys), bytes);
         Ok(())
     }
@@ -181,7 +199,12 @@ impl Foreign {
             table.insert(document, self.key.as_ref(), context)?;
             self.results.advance();
             if table.memory_bytes() > self.cache_bytes_max {
-                (self.cache, self.loaded_keys, self.loaded_keys_bytes) = (Cache::Never, None, 0);
+                self.reset_cache(Cache::Never);
+            } else if self.loaded_keys.is_some() {
+                self.matches_left = self.matches_left.and_then(|left| left.checked_sub(1));
+                if self.matches_left.is_none() {
+                    self.reset_cache(Cache::Unneeded);
+                }
             }
         }
         Ok(())

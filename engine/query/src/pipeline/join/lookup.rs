@@ -82,6 +82,10 @@ impl Lookup {
         Ok((Self { fields, names, values, correlations, foreign, started: 0, foreseen: 0 }, output))
     }
 
+    pub(super) fn local(&self) -> Option<&Path> {
+        self.fields.as_ref().map(|(local, _)| local)
+    }
+
     /// Lets the next search also find the matches of later documents. It takes no more of them than
     /// have been joined, because the query may end at any document.
     pub(super) fn look_ahead<'a>(

@@ -104,6 +104,14 @@ impl Join {
         [&self.output].into_iter().chain(self.unwind.iter().flat_map(|unwind| unwind.paths()))
     }
 
+    /// Returns whether an earlier join sets the local field of this one.
+    pub(super) fn depends_on(&self, earlier: &Self) -> bool {
+        let Matches::Lookup(lookup) = &self.matches else { return false };
+        lookup
+            .local()
+            .is_some_and(|local| earlier.written_paths().any(|it| it.top() == local.top()))
+    }
+
     /// Shows the documents that will probably be pushed after the next one, so that one subquery can
     /// serve many.
     pub(super) fn look_ahead<'a>(

@@ -81,8 +81,12 @@ pub(super) fn groups_at_shards(
     let (last, earlier) = (&sent[index], &sent[..index]);
     let takes_columns = layout.kind == ScanKind::Documents
         && matches!(&last.operators[..], [Stage::Group(group)] if group.takes_columns());
+    let only_counts = match &last.operators[..] {
+        [Stage::Group(group)] => group.takes_columns() && last.reads() == Fields::NONE,
+        _ => true,
+    };
     let only_filters = logical::leading_filters(earlier) == index;
-    if layout.shards == 1 && !(only_filters && (takes_columns || last.reads() == Fields::NONE)) {
+    if layout.shards == 1 && !(only_filters && (takes_columns || only_counts)) {
         return Ok(false);
     }
     let (partial, merging) = match &last.operators[..] {
