@@ -58,6 +58,33 @@ impl Batch {
         self.time_max = Time::ZERO;
     }
 
+    /// Returns the entries in the order of their keys, as batches of about `bytes`. A memtable takes
+    /// these faster. Entries with the same key keep their order.
+    #[must_use]
+    pub fn sorted_parts(&self, bytes: usize) -> Vec<Self> {
+        // The first bytes of a key decide most comparisons.
+        fn with_head(encoded: &[u8]) -> (u128, &[u8], &[u8]) {
+            let (key, mut head) = (Entry::trusted(encoded).key, [0; 16]);
+            let len = key.len().min(head.len());
+            head[..len].copy_from_slice(&key[..len]);
+            (u128::from_be_bytes(head), key, encoded)
+        }
+        let mut entries = Vec::from_iter(self.encoded_entries().map(with_head));
+        entries.sort_by_key(|&(head, key, _)| (head, key));
+        let mut parts = Vec::<Self>::new();
+        for (_, _, encoded) in entries {
+            match parts.last_mut().filter(|part| part.bytes() + encoded.len() <= bytes) {
+                Some(part) => part.encoded.extend_from_slice(encoded),
+                None => {
+                    let mut part = Self::with_capacity(self.incarnation, bytes);
+                    part.encoded.extend_from_slice(encoded);
+                    parts.push(Self { time_max: self.time_max, ..part });
+                }
+            }
+        }
+        parts
+    }
+
     fn push(&mut self, tree: Tree, entry: Entry<'_>) -> Result<()> {
         check_len("key", entry.key, KEY_BYTES_MAX)?;
         check_len("value", entry.payload(), VALUE_BYTES_MAX)?;

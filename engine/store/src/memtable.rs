@@ -32,6 +32,8 @@ pub(crate) struct Memtable {
     chunks: Vec<Vec<u8>>,
     /// All slots in the order of their entries. No leaf is empty.
     leaves: Vec<Vec<Slot>>,
+    /// The leaf and index of the last insert. A split may have moved its entry since.
+    last_insert: (usize, usize),
     filter: Vec<u8>,
     /// The last progress of each incarnation that was created or written.
     progress: BTreeMap<Incarnation, Rc<Progress>>,
@@ -45,6 +47,7 @@ impl Memtable {
         Self {
             chunks: Vec::new(),
             leaves: Vec::new(),
+            last_insert: (0, 0),
             filter: Vec::new(),
             progress: BTreeMap::new(),
             bytes: 0,
@@ -78,7 +81,9 @@ impl Memtable {
     /// Adds an encoded entry, or replaces the one with the same key and time.
     pub(crate) fn insert(&mut self, encoded: &[u8]) {
         let new = Entry::trusted(encoded).sort_key();
-        let (leaf, index) = self.partition_point(|other| other < new);
+        let search = || self.partition_point(|other| other < new);
+        let (leaf, index) = self.after_last_insert(new).unwrap_or_else(search);
+        self.last_insert = (leaf, index);
         match self.slot(leaf, index).filter(|slot| self.entry(*slot).sort_key() == new) {
             Some(old) if self.entry(old).encoded_len() == encoded.len() => {
                 let bytes = &mut self.chunks[old.chunk as usize][old.start as usize..];
@@ -91,6 +96,15 @@ impl Memtable {
                 KeyHash::of(new.key).add_to(&mut self.filter);
             }
         }
+    }
+
+    /// Returns the place that follows the last insert, if `new` belongs there.
+    fn after_last_insert(&self, new: SortKey<'_>) -> Option<(usize, usize)> {
+        let (leaf, index) = self.last_insert;
+        let follows = self.entry(self.slot(leaf, index)?).sort_key() < new;
+        let precedes = |next| new <= self.entry(next).sort_key();
+        let fits = || self.slot(leaf, index + 1).map_or(leaf + 1 == self.leaves.len(), precedes);
+        (follows && fits()).then_some((leaf, index + 1))
     }
 
     /// Returns the newest version of the target's key at or before the target's time.

@@ -158,6 +158,14 @@ impl Column {
         true
     }
 
+    /// Estimates the size of a row's field, which has this name.
+    pub(super) fn field_bytes(&self, name: &[u8]) -> usize {
+        match self {
+            Self::Numbers { .. } => name.len() + 10,
+            Self::Dictionary { codes, fields, .. } => 32 + fields.len() / codes.len().max(1),
+        }
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
         size_of::<Self>()
             + match self {

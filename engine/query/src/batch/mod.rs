@@ -91,7 +91,9 @@ impl Batch {
     /// Returns for each row a document with its fields in the order of the columns. All share one
     /// buffer.
     pub(crate) fn documents(&self, rows: &[Row]) -> Vec<Document> {
-        let (mut buffer, mut places) = (Vec::new(), Vec::with_capacity(rows.len()));
+        let row_bytes = self.columns.iter().map(|(name, it)| it.field_bytes(name)).sum::<usize>();
+        let mut buffer = Vec::with_capacity(rows.len() * (5 + row_bytes));
+        let mut places = Vec::with_capacity(rows.len());
         for row in rows {
             let (start, mut document) = (buffer.len(), DocumentBuilder::after(buffer));
             for (name, column) in &self.columns {

@@ -271,6 +271,16 @@ impl Pipeline {
         })
     }
 
+    /// Returns whether a group or a count takes all input at once, and copies what it keeps.
+    pub fn keeps_no_input(&self) -> bool {
+        let passes =
+            |it: &&Stage| matches!(it, Stage::Match(_) | Stage::Transform(_) | Stage::Unwind(_));
+        matches!(
+            self.stages.iter().find(|it| !passes(it)),
+            Some(Stage::Group(_) | Stage::Count(..))
+        )
+    }
+
     /// Marks the end of the input.
     pub fn finish(&mut self) {
         self.input.is_closed = true;

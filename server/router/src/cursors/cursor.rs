@@ -353,10 +353,11 @@ impl Cursor {
             position.advance(&page);
             position.remove_repeats(&mut page.documents);
         }
+        let is_kept = self.pipeline.as_ref().is_none_or(|it| !it.keeps_no_input());
         for document in page.documents {
             self.page_bytes += bytes_of(&document);
             let is_small = document.byte_len() < DETACH_BELOW_BYTES;
-            let document = if is_small { document.detach() } else { document };
+            let document = if is_kept && is_small { document.detach() } else { document };
             match &mut self.pipeline {
                 Some(pipeline) => pipeline.push(document),
                 None => self.ready.push_back(document),

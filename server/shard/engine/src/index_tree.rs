@@ -33,6 +33,8 @@ const TAG: &[u8] = b"index:";
 const MESSAGE_BYTES_MAX: usize = 512;
 /// Size from which a batch is written, so that a document with many keys does not hold the core.
 const BATCH_BYTES: usize = 16 << 10;
+/// Size of the entries that a build sorts before it writes them. That takes a few milliseconds.
+const RUN_BYTES: usize = 1 << 20;
 /// Keys of one document that are examined between two chances to yield.
 const YIELD_KEYS: usize = 256;
 
@@ -110,12 +112,20 @@ pub(crate) struct TreeWriter<'a> {
     /// The progress of the shard's documents.
     progress: Progress,
     batch: Batch,
+    /// Whether it collects [`RUN_BYTES`], and writes them in order.
+    sorts: bool,
 }
 
 impl<'a> TreeWriter<'a> {
     pub(crate) fn new(trees: &'a IndexTrees, tree: &'a IndexTree) -> Result<Self> {
         let progress = trees.store.incarnation(trees.shard).map_err(of_store)?.progress;
-        Ok(Self { store: &trees.store, tree, progress, batch: Batch::new(tree.incarnation) })
+        let batch = Batch::new(tree.incarnation);
+        Ok(Self { store: &trees.store, tree, progress, batch, sorts: false })
+    }
+
+    /// Returns a writer for a step of the build.
+    pub(crate) fn sorting(trees: &'a IndexTrees, tree: &'a IndexTree) -> Result<Self> {
+        Ok(Self { sorts: true, ..Self::new(trees, tree)? })
     }
 
     /// Replaces the entries of the document with the key `id`, from `time` on.
@@ -150,7 +160,9 @@ impl<'a> TreeWriter<'a> {
                 None => self.batch.delete(ENTRIES, &key, time),
             };
             pushed.map_err(of_store)?;
-            if self.batch.bytes() >= BATCH_BYTES {
+            if self.sorts && self.batch.bytes() >= RUN_BYTES {
+                self.write_sorted(rt).await?;
+            } else if !self.sorts && self.batch.bytes() >= BATCH_BYTES {
                 self.write().await?;
                 rt.yield_if_needed().await;
             }
@@ -170,11 +182,26 @@ impl<'a> TreeWriter<'a> {
     }
 
     /// Ends a step of the build at the document `last` or, without one, the build at `time`.
-    pub(crate) async fn advance(mut self, last: Option<Bytes>, time: CommitTime) -> Result<()> {
+    pub(crate) async fn advance(
+        mut self,
+        rt: &Runtime,
+        last: Option<Bytes>,
+        time: CommitTime,
+    ) -> Result<()> {
+        self.write_sorted(rt).await?;
         self.write().await?;
         self.tree.state.borrow_mut().built_at = last.is_none().then_some(time);
         self.tree.position.replace(last);
         self.write_now()
+    }
+
+    async fn write_sorted(&mut self, rt: &Runtime) -> Result<()> {
+        for part in self.batch.sorted_parts(BATCH_BYTES) {
+            rt.yield_if_needed().await;
+            self.batch = part;
+            self.write().await?;
+        }
+        Ok(())
     }
 
     async fn write(&mut self) -> Result<()> {

@@ -57,6 +57,14 @@ def the_guide_finds_the_index(db):
     assert [latest(customer) for customer in range(3)] == results
 
 
+def only_a_selective_summary_gets_a_proposal(db):
+    db.sales.insert_many({"few": n % 2, "many": n % 100} for n in range(1000))
+    db.command("profile", 0, slowms=0)
+    assert (db.sales.count_documents({"few": 1}), db.sales.count_documents({"many": 1})) == (500, 10)
+    db.command("profile", 0, slowms=1_000_000)
+    assert [it["proposed_index"] for it in shapes("shop.sales") if it["proposed_index"]] == [{"many": 1}]
+
+
 def get_more_has_its_origin_at_any_node(db):
     first, last = Raw(NODES[0].address), Raw(NODES[-1].address)
     find = {"find": "items", "filter": {"a": 1}, "batchSize": 2}
@@ -151,6 +159,7 @@ def slow_writes_and_views_are_listed(db):
 for node in NODES:
     node.client.admin.command("profile", 0, slowms=1_000_000)
 the_guide_finds_the_index(CLIENT.shop)
+only_a_selective_summary_gets_a_proposal(CLIENT.shop)
 CLIENT.admin.command("shardCollection", "test.spread", key={"_id": "hashed"}, numInitialChunks=3)
 for collection in (CLIENT.test.items, CLIENT.test.spread):
     collection.insert_many({"_id": n, "a": n % 3, "b": n} for n in range(300))

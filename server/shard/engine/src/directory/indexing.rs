@@ -26,9 +26,11 @@ use millpond_shard::{
 use millpond_store::Time;
 use std::{collections::BTreeMap, rc::Rc};
 
-/// The documents and the bytes at which a step of the build ends.
+/// The documents and the bytes at which a step of the build ends if other work waits.
 const STEP_DOCUMENTS: usize = 256;
 const STEP_BYTES: usize = 256 << 10;
+/// Otherwise it is so many times as long: more entries are then sorted at once.
+const LONG_STEP_FACTOR: usize = 64;
 /// Unapplied records above which the build waits. It would only add work to each of them.
 const BUILD_LAG_RECORDS_MAX: u64 = 10_000;
 
@@ -167,19 +169,27 @@ impl Directory {
         }
         let mut documents =
             Cursor::new(storage, vec![rest], Direction::Ascending, Time::LATEST, STEP_DOCUMENTS);
-        let mut writer = TreeWriter::new(&replica.indexes().trees, tree)?;
-        let (time, mut count, mut bytes) = (storage.state().time, 0, 0);
+        let mut writer = TreeWriter::sorting(&replica.indexes().trees, tree)?;
+        let others_wait = || {
+            replica.applied() < self.high_watermark(group)
+                || self.indexing_turns.available_permits() == 0
+        };
+        let (time, mut parts, mut count, mut bytes) = (storage.state().time, 0, 0, 0);
         while let Some((id, entry)) = documents.next(self.rt()).await? {
             (count, bytes) = (count + 1, bytes + entry.bytes);
             let after = self.document_of(group, entry).await?;
             let transition = Transition { id: &id, time, before: None, after: after.as_ref() };
             self.update_index(definition, &mut writer, &transition).await?;
-            if count == STEP_DOCUMENTS || bytes >= STEP_BYTES {
-                return writer.advance(Some(Bytes::copy_from_slice(&id)), time).await;
+            if count < STEP_DOCUMENTS && bytes < STEP_BYTES {
+                continue;
+            }
+            (parts, count, bytes) = (parts + 1, 0, 0);
+            if parts == LONG_STEP_FACTOR || others_wait() {
+                return writer.advance(self.rt(), Some(Bytes::copy_from_slice(&id)), time).await;
             }
         }
         replica.indexes().trees.plans.borrow_mut().clear(None);
-        writer.advance(None, time).await
+        writer.advance(self.rt(), None, time).await
     }
 
     async fn update_index(
