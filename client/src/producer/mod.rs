@@ -519,12 +519,16 @@ impl Shared {
                     }
                 }
                 // Keep polling, so that a new leader is found without waiting for the next retry.
-                if shared.inbox().ended || !shared.has_failing_partition(&topic) {
+                // The flag is cleared first: a later failure then starts its own refresh.
+                topic.refreshing.store(false, Ordering::Release);
+                if shared.inbox().ended
+                    || !shared.has_failing_partition(&topic)
+                    || topic.refreshing.swap(true, Ordering::AcqRel)
+                {
                     break;
                 }
                 tokio::time::sleep(FAILING_REFRESH_INTERVAL).await;
             }
-            topic.refreshing.store(false, Ordering::Release);
         });
     }
 

@@ -319,17 +319,19 @@ impl Shared {
                     ));
                 }
                 for ((sink, number), result) in sent.iter().zip(results) {
+                    let code = result.failure.as_ref().map(|failure| failure.code());
                     let outcome = self.outcome(endpoint, sink, result);
+                    let is_stale = matches!(code, Some(Code::NotOwner | Code::UnknownTopic))
+                        && matches!(outcome, Outcome::Retry { .. });
                     self.on_outcome(sink, *number, outcome);
+                    // A refresh goes on while a partition fails, so it must follow the outcome.
+                    if is_stale {
+                        self.refresh(&sink.topic);
+                    }
                 }
             }
             Err(error) => {
-                let mut refreshed: Vec<&Arc<str>> = Vec::new();
                 for (sink, number) in &sent {
-                    if !refreshed.contains(&&sink.topic.name) {
-                        refreshed.push(&sink.topic.name);
-                        self.refresh(&sink.topic);
-                    }
                     let error = error.clone();
                     let wait = error.retry_after();
                     let outcome = match error.is_retryable() {
@@ -340,16 +342,12 @@ impl Shared {
                     };
                     self.on_outcome(sink, *number, outcome);
                 }
+                sent.iter().for_each(|(sink, _)| self.refresh(&sink.topic));
             }
         }
     }
 
-    fn outcome(
-        self: &Arc<Self>,
-        endpoint: &Arc<str>,
-        sink: &Arc<Sink>,
-        result: ProduceResult,
-    ) -> Outcome {
+    fn outcome(&self, endpoint: &Arc<str>, sink: &Arc<Sink>, result: ProduceResult) -> Outcome {
         let Some(failure) = result.failure else {
             let append_time_ms = (result.append_time_ms >= 0).then_some(result.append_time_ms);
             return Outcome::Acked(Acked { base_offset: Some(result.base_offset), append_time_ms });
@@ -362,10 +360,9 @@ impl Shared {
                 Outcome::Moved(error)
             }
             Code::OutOfOrderSequence if self.config.producer_id.is_some() => Outcome::Gap(error),
-            // Refresh to confirm that the topic is really gone: cores apply metadata changes at
+            // A refresh confirms that the topic is really gone: cores apply metadata changes at
             // different times.
             Code::NotOwner | Code::UnknownTopic => {
-                self.refresh(&sink.topic);
                 Outcome::Retry { wait: error.retry_after(), error }
             }
             _ if error.is_retryable() && !self.client.fails_fast(&error) => {
