@@ -19,12 +19,9 @@ const FORMER_START_MS: i64 = 5 * 1000;
 
 impl Log {
     /// Advances the log start offset to `before`, at most to the high watermark. Never moves it
-    /// back. Fails for a collection, whose log must suffice to rebuild its store.
+    /// back. A collection's log must suffice to rebuild its store, so only that of a retired shard
+    /// may be trimmed.
     pub fn trim(&self, group: GroupId, before: Offset) -> Result<Lsn> {
-        if before > Offset(0) && self.is_collection(group) {
-            let what = format!("group {group} is a collection and cannot be trimmed");
-            return Err(LogError::Config { what });
-        }
         if let Some(g) = self.log_dir.groups.borrow_mut().get_mut(group) {
             g.former_start = None;
         }

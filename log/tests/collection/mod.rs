@@ -232,11 +232,10 @@ fn deletes_free_a_full_disk() {
 }
 
 #[test]
-fn collection_refuses_trims_and_retention() {
+fn collection_refuses_retention() {
     let mut c = collection();
     c.write(0..10, VALUE);
     for refused in [
-        c.log.trim(GROUP, Offset(5)),
         c.log.alter_group(GROUP, GroupConfig::default()),
         c.log.create_group(GroupId(1), GroupConfig { delete: true, ..group_config() }),
     ] {

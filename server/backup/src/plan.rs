@@ -6,12 +6,13 @@ use millpond_bson::DocumentBuilder;
 use millpond_coordinator::CommittedOffset;
 use millpond_metadata::catalog::{
     Catalog, Collection, Fate, Hold, META_GROUP, Namespace, OFFSETS, Restore, RestoreRequest,
-    RestoreState, Topic, is_hidden, names,
+    RestoreState, Shard, Topic, is_hidden, names,
 };
 use millpond_node::Core;
 use millpond_repository::{Error, Generation, Manifest, Moment, Repository, Result, show_time};
 use millpond_router::{Caller, EVENT_CARRIER, OFFSET_LOCKS, options_of};
 use millpond_runtime::{GroupId, Rt};
+use millpond_shard::CommitTime;
 use millpond_wire::messages::Position;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -192,13 +193,16 @@ impl Planner<'_> {
         }
         sources.sort_by_key(|topic| topic.topic_id);
         let mut topics = Vec::new();
-        for source in sources {
+        for source in sources.iter().map(|it| it.without_handover("the collection was restored")) {
             let (mut logs, gone) =
                 (Vec::new(), drops.last.iter().find(|it| it.topic.topic_id == source.topic_id));
             for (number, partition) in source.partitions.iter().enumerate() {
                 let name = format!("{}-{number}", source.name);
                 let moment =
                     gone.map_or(*moment, |it| self.last_moment(partition.group, it, moment));
+                let shard = source.shards().and_then(|map| map.all().get(number));
+                let moment =
+                    shard.map_or(moment, |it| self.sealed_moment(partition.group, it, moment));
                 let found = self.generation(partition.group, &name, &moment, &mut lacking)?;
                 logs.push(found.map(|it| (it.group, it.number)));
             }
@@ -243,6 +247,15 @@ impl Planner<'_> {
         let until_ms = self.manifest.generations_of(group).next_back().and_then(|it| it.until_ms);
         let awaited_ms = until_ms.filter(|ms| *ms >= needed_ms);
         Moment { time_ms: awaited_ms.unwrap_or(i64::MAX).min(of.time_ms), ..*of }
+    }
+
+    /// Returns the moment whose generation has all of a shard that was about to be retired.
+    fn sealed_moment(&self, GroupId(group): GroupId, shard: &Shard, of: Moment) -> Moment {
+        let sealed_ms =
+            shard.seal.filter(|_| !shard.is_partition()).map(|it| CommitTime(it.time).ms());
+        let until_ms = self.manifest.generations_of(group).next_back().and_then(|it| it.until_ms);
+        let until_ms = until_ms.filter(|until| sealed_ms.is_some_and(|sealed| sealed < *until));
+        Moment { time_ms: until_ms.unwrap_or(i64::MAX).min(of.time_ms), ..of }
     }
 
     /// Returns the furthest offset of any group in each partition. One beyond the end of its log

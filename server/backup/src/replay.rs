@@ -19,7 +19,7 @@ use millpond_batch::{
 use millpond_repository::{Block, Cipher, Error, Generation, Moment, Reader, Repository, Result};
 use millpond_runtime::{Rt, Runtime};
 use millpond_shard::{
-    CommitTime, Totals,
+    CommitTime, Totals, order,
     record::{Backlog, Change, ChangeKind},
 };
 use std::{
@@ -85,7 +85,8 @@ pub(crate) fn unreadable(why: impl std::fmt::Display) -> Error {
 
 /// Whether a restored collection has records of this kind. The others concern the old cluster.
 pub(crate) fn is_restored(kind: ChangeKind) -> bool {
-    kind.changes_document() || matches!(kind, ChangeKind::Indexes | ChangeKind::Commit)
+    kind.changes_document()
+        || matches!(kind, ChangeKind::Indexes | ChangeKind::Commit | ChangeKind::Order)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -291,11 +292,14 @@ impl Replay {
             if is_late {
                 self.first_late.get_or_insert(record.offset);
             } else if is_restored(change.kind) {
-                let (_, next) = offsets.get_or_insert((record.offset, record.offset));
+                // The batch of an order record spans the offsets that it gives.
+                let first =
+                    order::of_batch(batch).map_err(unreadable)?.map_or(record.offset, |it| it.0.0);
+                let (_, next) = offsets.get_or_insert((first, first));
                 kept.skip_offsets(
                     (record.offset - std::mem::replace(next, record.offset + 1)) as u32,
                 );
-                tally.time = change.time;
+                tally.time = tally.time.max(change.time);
                 let (totals, backlog) = (tally.kept, Backlog::default());
                 Change { totals, backlog, step: None, provenance: None, ..change }
                     .append_to(&mut kept);

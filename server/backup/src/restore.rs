@@ -163,7 +163,8 @@ async fn create_topics(
     };
     let new_source = |old_id| {
         let old = plan.catalog.topic_by_id(old_id)?;
-        let end = (0..old.partitions.len()).map(|number| next_offset(old, number)).max()?;
+        let end =
+            (0..old.public_partitions().len()).map(|number| next_offset(old, number)).max()?;
         Some((
             core.catalog
                 .borrow()
@@ -194,7 +195,9 @@ async fn create_topics(
         let created = created.ok_or_else(|| unavailable(format_args!("{name} was deleted")))?;
         for (number, (partition, source)) in (0..).zip(created.partitions.iter().zip(logs)) {
             let consumed = plan.consumed.get(&(old.name.clone(), number)).copied().unwrap_or(0);
-            let next_offset = (old.name == *name).then(|| next_offset(old, number as usize));
+            // The shard map and the order records of a split collection name offsets.
+            let keeps_ends = old.name == *name || old.shards().is_some_and(|it| it.has_handovers());
+            let next_offset = keeps_ends.then(|| next_offset(old, number as usize));
             all.push(Fill { group: partition.group, source: *source, consumed, next_offset });
         }
     }

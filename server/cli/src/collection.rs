@@ -1,4 +1,4 @@
-//! `millpond collection`: dropped collections, which the server keeps for a grace period.
+//! `millpond collection`: shards, and dropped collections, which the server keeps for a grace period.
 
 use crate::{
     documents::Namespace,
@@ -7,6 +7,7 @@ use crate::{
     out::Out,
     projection::{documents_in, number},
     remote::Remote,
+    shards::{Merge, Move, Shards, Split},
     topic::confirm,
     units::show_time,
 };
@@ -17,9 +18,13 @@ use millpond_client::{
 };
 use serde_json::json;
 
-/// Bring dropped collections back, or delete them for good
+/// Split, merge and move shards; bring dropped collections back, or delete them for good
 #[derive(Subcommand)]
 pub(crate) enum Collection {
+    Shards(Shards),
+    Split(Split),
+    Merge(Merge),
+    Move(Move),
     /// List the dropped collections that can still be brought back
     Dropped,
     Undrop(Undrop),
@@ -66,6 +71,10 @@ impl Collection {
     pub(crate) async fn run(self, global: &Global, out: &mut Out) -> Result {
         let remote = Remote::connect(global).await?;
         match self {
+            Self::Shards(it) => it.run(&remote.client, out).await,
+            Self::Split(it) => it.run(&remote.client, out).await,
+            Self::Merge(it) => it.run(&remote.client, out).await,
+            Self::Move(it) => it.run(&remote.client, out).await,
             Self::Dropped => list(&remote.client, out).await,
             Self::Undrop(Undrop { name, id, to }) => {
                 let to = to.as_ref().unwrap_or(&name).to_string();

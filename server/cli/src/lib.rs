@@ -63,6 +63,7 @@ mod region;
 mod remote;
 mod replay;
 mod reset;
+mod shards;
 mod shell;
 mod show;
 mod slow_queries;

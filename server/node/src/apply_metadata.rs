@@ -10,6 +10,7 @@ use millpond_metadata::{
 };
 use millpond_raft::Membership;
 use millpond_runtime::{GroupId, NodeId, Rt};
+use millpond_shard::CommitTime;
 use std::{collections::BTreeMap, rc::Rc};
 
 /// Failure to apply metadata. The node halts, because its state would diverge from the committed
@@ -49,6 +50,10 @@ impl Core {
         self.apply_effects(effects).await?;
         for topic in topics.iter().chain(&replicated).chain(&restored) {
             self.refresh_route(topic);
+            // Snapshots and transactions that begin from now on use the shards that serve.
+            let changed_at =
+                self.catalog.borrow().topic(topic).and_then(|it| Some(it.shards()?.changed_at()));
+            changed_at.into_iter().for_each(|time| self.observe_cluster_time(CommitTime(time)));
         }
         self.coordinators.note_changed(topics);
         self.home.metadata_applied(self);

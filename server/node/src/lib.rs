@@ -8,7 +8,7 @@
 //! The crate has three layers. Each uses only those listed after it.
 //!
 //! **Operations** are what the frontend and the binary call. Each has a module:
-//! - records: [`produce`], [`read`], [`offset_lookup`], [`trim`], [`partition_info`], [`locate`]
+//! - records: [`produce`], [`read`] with [`ordered`], [`offset_lookup`], [`trim`], [`partition_info`], [`locate`]
 //! - what a core provides to its shards: [`shard_requests`]
 //! - what it provides to its router: [`routing`]; requests of other nodes: [`call_links`]
 //! - consumer groups and transactions: [`groups`], [`producer_ids`]
@@ -43,6 +43,7 @@ pub mod meta;
 mod node_info;
 pub mod offset_lookup;
 mod open_transactions;
+pub mod ordered;
 pub mod partition_info;
 pub mod produce;
 mod producer_ids;

@@ -14,7 +14,7 @@ use crate::{
 use millpond_log::DiskUse;
 use millpond_metadata::catalog::{
     AccountChange, BackupChange, CatalogError, CollectionChange, LogDirId, META_GROUP, Node,
-    NodeState, Plan, Rename, Replica, Topic, regions::Vote,
+    NodeState, Plan, Rename, Replica, ShardChange, ShardStep, Topic, regions::Vote,
 };
 use millpond_partition::{
     CAPACITY_WAIT, Partition,
@@ -44,6 +44,8 @@ pub enum Change {
     Delete(DeleteTopic),
     /// Create, drop or rename collections.
     Collection(CollectionChange),
+    /// Take a step of a handover, or move a shard.
+    Shards(ShardChange),
     /// Respond to a message of the agreement among regions.
     Vote(Box<Vote>),
     /// Create or update this region's copy of a replicated topic.
@@ -117,7 +119,10 @@ impl Core {
                 CollectionChange::Drop { time, .. }
                 | CollectionChange::Replace { time, .. }
                 | CollectionChange::Rename(Rename { time, .. }),
-            ) => self.observe_cluster_time(CommitTime(*time)),
+            )
+            | Change::Shards(ShardChange { step: ShardStep::Commit { time, .. }, .. }) => {
+                self.observe_cluster_time(CommitTime(*time))
+            }
             _ => {}
         }
         let _guard = self.meta_log.lock().await;
@@ -201,10 +206,21 @@ impl Core {
                 if let CollectionChange::Create(new) = c
                     && catalog.collection(&new.namespace).is_none()
                 {
-                    let further = new.shard_count().saturating_sub(1) as usize;
+                    let further = new.partitions().saturating_sub(1) as usize;
                     self.check_memory_for_collection(catalog.partitions() + further)?;
                 }
                 catalog.plan_collection(c, self.config.topics.replication.unwrap_or(0), log_dirs)
+            }
+            Change::Shards(c) => {
+                let mut change = c.clone();
+                match &mut change.step {
+                    ShardStep::Plan(plan) => {
+                        self.check_memory_for_collection(catalog.partitions() + plan.targets.len())?
+                    }
+                    ShardStep::Commit { time, .. } => *time = self.cluster_time().0.max(*time),
+                    _ => {}
+                }
+                catalog.plan_shards(&change, log_dirs)
             }
             Change::Backup(c) => {
                 catalog.plan_backup(c, self.config.topics.replication.unwrap_or(0), log_dirs)
@@ -273,7 +289,14 @@ impl Core {
             // Another leader may have changed the catalog since the plan was made.
             return Err(not_owner(None));
         }
-        let mut pending = append_records(self.cluster_time().ms(), &meta, &plan.records, disk)?;
+        // A restore must find a handover before the first change of its targets, and after their copies.
+        let changed_at = |topic: &Topic| Some(topic.shards()?.changed_at());
+        let handover = plan.topic.as_ref().and_then(|new| {
+            let before = changed_at(self.catalog.borrow().topic_by_id(new.topic_id)?)?;
+            changed_at(new).filter(|time| *time > before)
+        });
+        let time_ms = handover.map_or_else(|| self.cluster_time(), CommitTime).ms();
+        let mut pending = append_records(time_ms, &meta, &plan.records, disk)?;
         pending.wait_durable(&meta.log).await?;
         Ok(self
             .meta_log

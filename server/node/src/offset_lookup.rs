@@ -1,6 +1,6 @@
 //! Looks up offsets by timestamp and by leader epoch, on the cores that own the partitions.
 
-use crate::core::Core;
+use crate::{core::Core, ordered};
 use millpond_partition::{EpochEnd, FoundOffset, NodeError, OffsetTarget, Partition, VISIBLE_WAIT};
 use millpond_runtime::{NodeId, Offset, Rt};
 use millpond_wire::messages::{Kind, ListOffset, ListOffsets, ListOffsetsReply, ListedOffset};
@@ -62,12 +62,35 @@ impl Core {
         queries: &[OffsetQuery<'_>],
     ) -> Vec<Result<FoundOffset, NodeError>> {
         self.wait_acknowledged(queries).await;
-        let queries =
+        let lookups =
             queries.iter().map(|q| (q.topic, q.partition, (q.target, q.committed, q.leader_epoch)));
         let lookup = |partition: Rc<Partition>, (target, committed, epoch)| async move {
             partition.offset_for(target, committed, epoch).await
         };
-        self.at_partitions(queries, lookup).await
+        let mut results = self.at_partitions(lookups, lookup).await;
+        for (query, result) in queries.iter().zip(&mut results) {
+            if let (OffsetTarget::Time(time_ms), Ok(found @ FoundOffset { time_ms: Some(_), .. })) =
+                (query.target, &*result)
+                && self.route(query.topic).is_some_and(|route| route.collection.is_some())
+            {
+                *result = self.refine_offset(query, *found, time_ms).await;
+            }
+        }
+        results
+    }
+
+    async fn refine_offset(
+        self: &Rc<Self>,
+        query: &OffsetQuery<'_>,
+        found: FoundOffset,
+        time_ms: i64,
+    ) -> Result<FoundOffset, NodeError> {
+        let (owner, group) = self.locate(query.topic, query.partition)?;
+        let refine = async move |core: Rc<Self>| {
+            let partition = core.partition(group).ok_or(NodeError::NoLeader)?;
+            ordered::refine(&core, &partition, found, time_ms).await
+        };
+        self.at(owner, refine).await?
     }
 
     /// Waits until the partitions' high watermarks cover the `acks=1` writes acknowledged before

@@ -26,6 +26,10 @@ impl Core {
         partitions: &[(&str, u32)],
     ) -> Vec<Result<Bounds, NodeError>> {
         let lookup = |partition: Rc<Partition>, ()| async move {
+            if partition.serves().is_ok() {
+                // After a failure the end is the last one that is known.
+                let _ = partition.await_order().await;
+            }
             let state = partition.state()?;
             Ok(Bounds {
                 start: state.start_offset.0,

@@ -22,6 +22,7 @@ use crate::{
         Core,
         partitions::{CollectionRoute, PartitionRoute},
     },
+    ordered,
 };
 use bytes::Bytes;
 use millpond_batch::Header;
@@ -382,7 +383,7 @@ impl Core {
             let Slice { from, any_replica, committed, .. } = *slice;
             let bytes_max = slice.bytes_max.min(budget.bytes);
             let out = if slice.is_collection {
-                partition.read(from, bytes_max, any_replica, committed).await
+                ordered::read(self, &partition, from, bytes_max, any_replica).await
             } else {
                 partition.read_records(from, bytes_max, any_replica, committed).await
             };

@@ -46,15 +46,11 @@ pub(crate) async fn replica_stats(core: &Core) -> ClusterSnapshot {
 fn scan_chunk(core: &Core, sum: &mut LedSnapshot, from: usize) -> bool {
     let Some(route) = core.route(&sum.topic) else { return false };
     let catalog = core.catalog.borrow();
-    let Some((topic, places)) = catalog
-        .topic(&sum.topic)
-        .zip(route.partitions.get(from..))
-        .filter(|(_, places)| !places.is_empty())
-    else {
+    let Some(topic) = catalog.topic(&sum.topic).filter(|it| from < it.partitions.len()) else {
         return false;
     };
     let replication_min = catalog.replication_min(topic);
-    let some = places.iter().zip(topic.partitions.iter().skip(from)).take(SCAN_CHUNK);
+    let some = route.groups().zip(&topic.partitions).skip(from).take(SCAN_CHUNK);
     for (_, partition) in
         some.filter(|(place, _)| place.here.as_ref().is_some_and(|here| here.serves().is_ok()))
     {

@@ -80,6 +80,7 @@ impl Cluster for Core {
     fn change(self: Rc<Self>, change: Change) -> LocalBoxFuture<'static, Result<bool, Failure>> {
         let change = match change {
             Change::Collection(change) => meta::Change::Collection(change),
+            Change::Shards(change) => meta::Change::Shards(change),
             Change::Account(change) => meta::Change::Account(change),
             Change::DeleteTopic(request) => meta::Change::Delete(request),
         };
@@ -196,13 +197,8 @@ impl Cluster for Core {
 async fn execute(core: Rc<Core>, id: ShardId, request: Request) -> Result<Response, ShardError> {
     let place = |catalog: &Catalog| {
         let topic = catalog.topic_by_id(id.topic_id).ok_or(ErrorKind::UnknownShard)?;
-        let shard = topic.partitions.get(id.number as usize).ok_or(ErrorKind::UnknownShard)?;
-        match topic.collection.as_ref().zip(request.epoch) {
-            Some((it, epoch)) if !it.shard_map().is_current(id.number, epoch) => {
-                Err(ErrorKind::StaleEpoch)
-            }
-            _ => Ok((core.owner(shard.log_dir), shard.group)),
-        }
+        let shard = topic.shard(id.number).ok_or(ErrorKind::UnknownShard)?;
+        Ok::<_, ErrorKind>((core.owner(shard.log_dir), shard.group))
     };
     let (owner, group) = place(&core.catalog.borrow())?;
     if owner == core.id() {

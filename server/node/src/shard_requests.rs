@@ -1,11 +1,12 @@
 //! What a core provides to its shards, and their clock.
 
 use crate::core::Core;
+use millpond_metadata::catalog::Keys;
 use millpond_partition::Partition;
 use millpond_resources::{Charge, evaluator::Evaluator};
-use millpond_runtime::{GroupId, Rt};
-use millpond_shard::{CommitTime, Error, Request, Response, ShardId};
-use millpond_shard_engine::{Host, Tenure};
+use millpond_runtime::{GroupId, Offset, Rt};
+use millpond_shard::{CommitTime, Error, Request, Response, ShardId, handover::LogEnd};
+use millpond_shard_engine::{Host, Life, Stage, Tenure};
 use std::{pin::Pin, rc::Rc};
 
 impl Core {
@@ -67,6 +68,22 @@ impl Host for Core {
         let (topic, _) = catalog.partition_of(group).filter(|(topic, _)| !topic.is_dropped())?;
         let since = CommitTime(topic.renamed.as_ref().map_or(0, |renamed| renamed.time));
         Some(Tenure { generation: topic.generation(), since })
+    }
+
+    fn life(&self, group: GroupId) -> Life {
+        let catalog = self.catalog.borrow();
+        let Some((topic, shard)) = catalog.shard_of(group) else { return Life::default() };
+        let stage = match shard.seal {
+            _ if shard.is_filling => Stage::Filling,
+            _ if topic.shards().is_some_and(|map| map.is_retired(shard)) => Stage::Retired,
+            Some(seal) => {
+                Stage::Sealed(LogEnd { offset: Offset(seal.offset), time: CommitTime(seal.time) })
+            }
+            None => Stage::Serving,
+        };
+        let is_by_id = topic.collection.as_ref().is_some_and(|it| it.sharding.is_none());
+        let ids = (is_by_id && shard.keys != Keys::ALL).then(|| shard.keys.clone());
+        Life { stage, born: CommitTime(shard.birth.time), ids }
     }
 
     fn has_lease(&self) -> bool {

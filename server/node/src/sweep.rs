@@ -9,7 +9,7 @@ use millpond_runtime::{GroupId, Rt, SchedulingClass};
 use millpond_shard::{
     Action, Error, ErrorKind, Modify, Operation, Request, Response, Write, indexes::IndexCommand,
 };
-use millpond_shard_engine::Host;
+use millpond_shard_engine::{Host, Stage};
 use std::{rc::Rc, time::Duration};
 
 /// The pause between two sweeps.
@@ -33,6 +33,7 @@ impl Core {
                     let leads = core.partition(group).is_some_and(|shard| shard.serves().is_ok());
                     if leads
                         && core.tenure(group).is_some()
+                        && core.life(group).stage == Stage::Serving
                         && let Err(error) = core.sweep(group).await
                     {
                         tracing::debug!(group = group.0, %error, "failed to sweep the indexes");
@@ -70,7 +71,13 @@ impl Core {
             let cluster_time = self.cluster_time();
             self.execute_on_shard(
                 group,
-                Request { operation, timeout_ms, cluster_time, membership: None, epoch: None },
+                Request {
+                    operation,
+                    timeout_ms,
+                    cluster_time,
+                    membership: None,
+                    knows_seal: false,
+                },
             )
         };
         let listed = execute(Operation::Indexes(IndexCommand::List), EXPIRE_MS_MAX).await?;

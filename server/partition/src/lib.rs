@@ -12,6 +12,6 @@ mod partition;
 
 pub use error::{CoreStopped, NodeError};
 pub use partition::{
-    CAPACITY_WAIT, EpochEnd, FoundOffset, LAG_ENTRIES_MAX, OffsetTarget, Partition, Pending,
-    Produced, VISIBLE_WAIT, check_length, empty_batch, regional,
+    CAPACITY_WAIT, Demand, EpochEnd, FoundOffset, LAG_ENTRIES_MAX, OffsetTarget, Partition,
+    Pending, Produced, VISIBLE_WAIT, check_length, empty_batch, regional,
 };

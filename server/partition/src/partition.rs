@@ -1,12 +1,14 @@
 //! A partition on its owning core: leadership, reads and waiting readers.
 
 mod append;
+mod demand;
 mod lookup;
 mod published;
 pub mod regional;
 mod transactions;
 
 pub use append::{Pending, Produced, check_length, empty_batch};
+pub use demand::Demand;
 pub use lookup::{EpochEnd, FoundOffset, OffsetTarget};
 
 use crate::error::NodeError;
@@ -47,6 +49,8 @@ pub struct Partition {
     pub log: Log,
     /// Its part in the replication between regions.
     pub regional: Regional,
+    /// What its readers need of the shards that serve it.
+    pub demand: Demand,
     /// Raft driver, used if the partition is replicated.
     driver: Driver,
     replica: Cell<bool>,
@@ -77,6 +81,7 @@ impl Partition {
             group,
             log,
             regional: Regional::default(),
+            demand: Demand::default(),
             driver,
             replica: Cell::new(false),
             hold: Cell::default(),
@@ -201,7 +206,8 @@ impl Partition {
     pub fn preferred_read_replica(&self, replicas: &[Replica], from: Offset) -> Option<NodeId> {
         let status = self.driver.status(self.group).filter(|status| status.serves)?;
         let state = self.state().ok()?;
-        if from < state.start_offset || from > state.high_watermark {
+        // Only the leader orders the changes of shards when a reader waits for them.
+        if from < state.start_offset || from > state.high_watermark || self.demand.is_ordered() {
             return None;
         }
         let matched = |id| self.driver.matched_by(self.group, id).map(|index| index.0);
@@ -425,6 +431,21 @@ impl Partition {
             waiting.retain(|w| w.strong_count() > 0);
         }
         waiting.push(Rc::downgrade(waiter));
+        self.demand.note_reader();
+    }
+
+    /// Whether a task waits for the partition to grow.
+    pub fn has_waiters(&self) -> bool {
+        self.waiting.borrow().iter().any(|waiter| waiter.strong_count() > 0)
+    }
+
+    /// Waits until the log has offsets for all writes that its shards have acknowledged.
+    pub async fn await_order(&self) -> Result<(), NodeError> {
+        if !self.demand.is_ordered() {
+            return Ok(());
+        }
+        let served = timeout(self.rt(), VISIBLE_WAIT, self.demand.request()).await;
+        served.map_err(|_| self.serves().err().unwrap_or(NodeError::LeaderNotReady))
     }
 
     /// Notifies all waiters.

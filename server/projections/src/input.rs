@@ -13,7 +13,10 @@ use millpond_bson::{Document, DocumentBuilder, Value, ValueRef, doc, json, key};
 use millpond_log::{Aborted, ReadOut};
 use millpond_query::{Code, Error, Result};
 use millpond_runtime::Offset;
-use millpond_shard::{record::Change, transaction::Event};
+use millpond_shard::{
+    record::{Change, ChangeKind},
+    transaction::Event,
+};
 use std::collections::BTreeMap;
 
 /// Size of the records at which a batch ends.
@@ -72,7 +75,10 @@ impl Fetched {
                 } else if offset >= inputs.progress.next {
                     if let Source::Collection(_) = definition.source {
                         let Progress { next, first_end, missed, .. } = &mut inputs.progress;
-                        *missed += offset.0.saturating_sub(next.0.max(first_end.0));
+                        // Such a record stands for copies of documents that were read already.
+                        if !Change::decode(&record).is_ok_and(|it| it.kind == ChangeKind::Order) {
+                            *missed += offset.0.saturating_sub(next.0.max(first_end.0));
+                        }
                         *next = offset.plus(1);
                     }
                     bytes += record.value.as_ref().map_or(0, Bytes::len);

@@ -154,7 +154,8 @@ impl Version {
             .topic_by_id(self.controls.retry_topic_id)
             .filter(|_| self.controls.retry_end > 0);
         let retry = retried.map(|it| Feed { topic_id: it.topic_id, partition: 0, is_retry: true });
-        let count = catalog.topic_by_id(self.source_id).map_or(0, |it| it.partitions.len() as u32);
+        let count =
+            catalog.topic_by_id(self.source_id).map_or(0, |it| it.public_partitions().len() as u32);
         let feed = |partition| Feed { topic_id: self.source_id, partition, is_retry: false };
         (0..count).map(feed).chain(retry).collect()
     }

@@ -13,7 +13,7 @@ use crate::{
     version::{Feed, Progress, Version, progress_namespace},
 };
 use millpond_bson::{Document, Value, doc, json, key, value};
-use millpond_node::{Core, meta::Change};
+use millpond_node::{Core, meta::Change, ordered};
 use millpond_partition::{NodeError, OffsetTarget, Partition};
 use millpond_query::{Code, Error};
 use millpond_resources::{Activity, bytes_of};
@@ -261,7 +261,11 @@ impl Worker {
                 Start::Offset(offset) => Offset(offset),
                 Start::Time(ms) => {
                     let found = self.partition.offset_for(OffsetTarget::Time(ms), true, None);
-                    found.await.map_err(unavailable)?.offset
+                    let found = found.await.map_err(unavailable)?;
+                    ordered::refine(&self.core, &self.partition, found, ms)
+                        .await
+                        .map_err(unavailable)?
+                        .offset
                 }
             };
             let (next, first_end) = (next.max(state.start_offset), state.stable_offset);
@@ -282,8 +286,13 @@ impl Worker {
         progress.first_end = before.first_end.max(Offset(self.version.controls.restored_end));
         progress.next = before.next.max(partition.state().map_err(unavailable)?.start_offset);
         progress.missed += progress.next.0 - before.next.0;
-        let read =
-            partition.read(progress.next, READ_BYTES, false, true).await.map_err(unavailable)?;
+        let read = match self.version.definition.source {
+            Source::Collection(_) if !self.feed.is_retry => {
+                ordered::read(&self.core, partition, progress.next, READ_BYTES, false).await
+            }
+            _ => partition.read(progress.next, READ_BYTES, false, true).await,
+        };
+        let read = read.map_err(unavailable)?;
         let refusal = self.refusal.clone().filter(|(offset, _)| *offset == before.next);
         let fetched = Fetched {
             aborted: partition.log.aborted(partition.group, progress.next, read.next),

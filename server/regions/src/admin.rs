@@ -232,6 +232,8 @@ impl Regions {
             return fail("it is internal");
         } else if has("viewOn") || has("capped") || has(millpond_router::PROJECTION_OPTION) {
             return fail("it is a view, a projection or a capped collection");
+        } else if collection.shards.has_handovers() {
+            return fail("its shards were split, merged or moved to another core");
         }
         let specs = self
             .core

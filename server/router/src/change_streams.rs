@@ -119,7 +119,7 @@ impl ChangeStreams<'_> {
     async fn read_shards(self, stream: &mut Stream, wait_ms: u32) -> Result<()> {
         let memory = RefCell::new((self.charge(), 0));
         let read = async |(index, shard, request): (usize, ShardId, ReadChanges)| -> Result<_> {
-            // If the collection is gone, the catalog shows what has become of it.
+            // If the collection is gone or the shard is retired, the catalog shows what has become of it.
             let Some(page) = self.shards().at_shard(shard, &request).await? else {
                 return Ok(None);
             };

@@ -38,13 +38,17 @@ impl Call {
         match self {
             Self::Shard(_, request) => match request.operation {
                 Operation::Write(_) if bytes <= SMALL_WRITE_BYTES => CallClass::SmallWrite,
-                Operation::Write(_) => CallClass::LargeWrite,
+                Operation::Write(_) | Operation::Adopt(_) => CallClass::LargeWrite,
                 Operation::Scan(_) | Operation::Stats(_) | Operation::Plan(_) => CallClass::Read,
                 Operation::StableOffset
                 | Operation::CheckUnexecuted { .. }
+                | Operation::LastExecuted(_)
+                | Operation::ReadTimes(_)
+                | Operation::ReadLog(_)
                 | Operation::Indexes(_)
                 | Operation::Changes(_) => CallClass::Read,
                 Operation::Close { .. }
+                | Operation::Freeze(_)
                 | Operation::AwaitTransactions
                 | Operation::Transaction(_, Command::Join) => CallClass::SmallWrite,
                 Operation::Transaction(..) | Operation::Publish(_) => CallClass::Commit,
@@ -89,6 +93,8 @@ pub(crate) enum Control {
     AdvanceOffset(GroupOffset, Option<CommitTime>),
     /// Returns whether the node is certain that it has returned no record of a recreated topic.
     IsUnread(String),
+    /// Changes the shards of a collection, at the catalog's leader. Holds an encoded `ShardChange`.
+    Shards(Bytes),
 }
 
 /// A [`CollectionChange`] with an encoding.
@@ -101,7 +107,7 @@ proto_enums! {
         1 => Change(1: change), 2 => CatchUp, 3 => KillCursor(1: id, 2: user),
         4 => KillSessions { 1: users, 2: sessions }, 16 => Account(1: change), 17 => IsAlive(1: id),
         18 => CheckOffset { 1: first, 2: user }, 19 => AdvanceOffset(1: next, 2: time),
-        40 => IsUnread(1: topic),
+        40 => IsUnread(1: topic), 41 => Shards(1: change),
     }
     DocumentError {
         1 => Failed(1: error), 2 => Unavailable { 1: why, 2: maybe_applied }, 3 => TimedOut,
@@ -142,8 +148,8 @@ enum SentChange {
 impl Proto for CatalogChange {
     fn put_as(&self, number: u32, out: &mut Vec<u8>) {
         let sent = match self.0.clone() {
-            CollectionChange::Create(Collection { namespace, uuid, options, sharding }) => {
-                let sharding = sharding.map(|it| (it.key.clone(), it.shards()));
+            CollectionChange::Create(Collection { namespace, uuid, options, sharding, .. }) => {
+                let sharding = sharding.map(|it| (it.key, it.partitions));
                 SentChange::Create { namespace: namespace.to_string(), uuid, options, sharding }
             }
             CollectionChange::Drop { all, time, ends_database } => {
@@ -178,7 +184,7 @@ impl Proto for CatalogChange {
                         Sharding::even(key, shards).ok_or(Malformed("number of shards"))
                     })
                     .transpose()?;
-                CollectionChange::Create(Collection { namespace, uuid, options, sharding })
+                CollectionChange::Create(Collection::new(namespace, uuid, options, sharding))
             }
             SentChange::Drop { all, time, ends_database } => {
                 let all = all.into_iter().map(Into::into).collect();

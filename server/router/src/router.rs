@@ -101,6 +101,8 @@ pub struct Router {
     pub(crate) recovering: RefCell<BTreeSet<(GroupId, TransactionId)>>,
     /// For a departure from a name and a session: a write that the former holder has not executed.
     pub(crate) asked_predecessors: RefCell<BTreeMap<(u64, SessionId), u64>>,
+    /// For a topic and a session: the time of a handover, and a write that has asked its sources.
+    pub(crate) asked_sources: RefCell<BTreeMap<(u64, SessionId), (u64, u64)>>,
 }
 
 impl Router {
@@ -127,6 +129,7 @@ impl Router {
             publishers: RefCell::default(),
             recovering: RefCell::default(),
             asked_predecessors: RefCell::default(),
+            asked_sources: RefCell::default(),
             renames: Renames::default(),
             deleted_topics: DeletedTopics::default(),
             rt,

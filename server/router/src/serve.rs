@@ -53,7 +53,7 @@ impl Documents<'_> {
         request: Request,
     ) -> (Bytes, Option<MemoryPermit>) {
         let mut memory = Reservation::new(self.router.serving.responses());
-        if matches!(request.operation, Operation::Write(_)) {
+        if matches!(request.operation, Operation::Write(_) | Operation::Adopt(_)) {
             let mut body =
                 proto::encode(&self.cluster().execute_on_this_node(shard, request).await);
             if memory.cover(body.len(), self.charge()).await.is_err() {
@@ -81,6 +81,7 @@ impl Documents<'_> {
                 Ok(self.cluster().change(Change::Collection(change.0)).await?)
             }
             Control::Account(change) => self.metadata().change_accounts_here(&change).await,
+            Control::Shards(change) => self.metadata().change_shards_here(&change).await,
             Control::IsAlive(id) => Ok(self.transactions().is_transaction_alive(id)),
             Control::CheckOffset { first, user } => {
                 self.transactions().check_offset(first, user).await

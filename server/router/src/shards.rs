@@ -1,7 +1,7 @@
 //! Brings a request to the leader of a shard, and repeats it while that is safe.
 
 use crate::{
-    address::{Address, Replies, Routed},
+    address::{Address, Routed},
     calls::Calls,
     concurrent::try_join_all,
     error::{DocumentError, Result},
@@ -10,17 +10,19 @@ use crate::{
     op::component,
     retry::Retries,
     router::Router,
+    target::Target,
 };
 use millpond_calls::Destination;
-use millpond_metadata::catalog::{Hosting, Partition};
-use millpond_query::{Code, plan::PlanSummary};
+use millpond_metadata::catalog::{Hosting, Keys, Partition, Topic};
+use millpond_query::{KeyRange, plan::PlanSummary};
 use millpond_runtime::{GroupId, NodeId};
 use millpond_shard::{
     CommitTime, Error as ShardError, ErrorKind, Malformed, Operation, ReadConcern, Request,
     Response, ShardCall, ShardId,
     call::Stats,
-    transaction::{Command, Membership, Status, write_conflict},
+    transaction::{Command, Membership, Status},
 };
+use std::{collections::BTreeSet, sync::Arc};
 
 component! {
     /// The leaders of shards, wherever they are.
@@ -50,42 +52,33 @@ impl Shards<'_> {
         Ok(match self.until_deadline(self.attempt_until_served(to, &operation)).await? {
             Routed::Reply(response) => Routed::Reply(C::reply(response)?),
             Routed::Gone => Routed::Gone,
-            Routed::Split(parts) => Routed::Split(parts),
+            Routed::Moved => Routed::Moved,
         })
     }
 
-    /// Executes a call with a small reply at several shards concurrently, and at the parts of those
-    /// that were split.
-    pub(crate) async fn at_parts<C: ShardCall>(
-        self,
-        mut left: Vec<Address>,
-        call: &C,
-    ) -> Result<Replies<C::Reply>> {
-        let (mut all, mut is_gone) = (Vec::new(), false);
-        while !left.is_empty() {
-            let routed =
-                try_join_all(&self.router.rt, left.iter().map(|to| self.at_range(*to, call)))
-                    .await?;
-            for (to, routed) in std::mem::take(&mut left).into_iter().zip(routed) {
-                match routed {
-                    Routed::Reply(reply) => all.push((to, reply)),
-                    Routed::Gone => is_gone = true,
-                    Routed::Split(parts) => left.extend(parts),
-                }
-            }
-        }
-        Ok(Replies { all, is_gone })
-    }
-
-    /// Like [`Self::at_parts`], but returns only the replies; `None` if the collection is gone.
+    /// Executes an idempotent call with a small reply at several shards concurrently. After a handover,
+    /// repeats it at those that have their keys now. Returns `None` if the collection is gone.
     pub(crate) async fn at_shards<C: ShardCall>(
         self,
         shards: impl IntoIterator<Item: Into<Address>>,
         call: &C,
     ) -> Result<Option<Vec<C::Reply>>> {
-        let Replies { all, is_gone } =
-            self.at_parts(shards.into_iter().map(Into::into).collect(), call).await?;
-        Ok((!is_gone).then(|| all.into_iter().map(|(_, reply)| reply).collect()))
+        let mut shards = Vec::from_iter(shards.into_iter().map(Into::into));
+        'again: loop {
+            let calls = shards.iter().map(|to| self.at_range(*to, call));
+            let mut replies = Vec::with_capacity(shards.len());
+            for routed in try_join_all(&self.router.rt, calls).await? {
+                match routed {
+                    Routed::Reply(reply) => replies.push(reply),
+                    Routed::Gone => return Ok(None),
+                    Routed::Moved => {
+                        shards = self.router.successors(&shards, ReadConcern::Committed)?;
+                        continue 'again;
+                    }
+                }
+            }
+            return Ok(Some(replies));
+        }
     }
 
     async fn attempt_until_served(
@@ -95,9 +88,9 @@ impl Shards<'_> {
     ) -> Result<Routed<Response>> {
         let id = address.shard;
         let (mut retries, mut failed, mut hint) = (Retries::default(), Vec::new(), None);
-        while let Some(to) = self.router.with_shard(id, |shard| Destination {
-            node: hint.unwrap_or_else(|| self.likely_leader(shard, &mut failed)),
-            log_dir: shard.log_dir.0,
+        while let Some((to, is_sealed)) = self.router.with_shard(id, |shard, is_sealed| {
+            let node = hint.unwrap_or_else(|| self.likely_leader(shard, &mut failed));
+            (Destination { node, log_dir: shard.log_dir.0 }, is_sealed)
         }) {
             let operation = operation();
             let is_retryable = match &operation {
@@ -105,8 +98,10 @@ impl Shards<'_> {
                 _ => None,
             };
             let member = self.membership(id, &operation)?;
-            let mut error = match self.attempt(to, address, operation, member.map(|it| it.1)).await
-            {
+            let request =
+                self.request(operation, member.map(|it| it.1), is_sealed && !address.is_for_owner);
+            let knows_seal = request.knows_seal;
+            let mut error = match self.attempt(to, id, request).await {
                 Ok(response) => {
                     if let (Some((group, _)), Some(transaction), Response::Written(written)) =
                         (member, &self.caller.transaction, &response)
@@ -131,12 +126,11 @@ impl Shards<'_> {
                 ErrorKind::Closed(fence) => {
                     Box::pin(self.metadata().reopen_if_abandoned(id.topic_id, fence)).await?
                 }
-                ErrorKind::StaleEpoch => {
-                    let resolved = Box::pin(self.resolve_again(address)).await;
-                    if let Some(parts) =
-                        resolved.map_err(|it| it.or_applied(retries.maybe_applied()))?
-                    {
-                        return Ok(Routed::Split(parts));
+                ErrorKind::Moved => {
+                    let known = Box::pin(self.metadata().catch_up()).await;
+                    known.map_err(|it| it.or_applied(retries.maybe_applied()))?;
+                    if address.is_for_owner || knows_seal {
+                        return Ok(Routed::Moved);
                     }
                 }
                 _ => failed.push(to.node),
@@ -147,34 +141,13 @@ impl Shards<'_> {
             };
             retries.pause(self.router, error.into()).await?;
         }
-        if retries.maybe_applied() {
+        if address.is_for_owner && self.router.is_retired(id) {
+            Ok(Routed::Moved)
+        } else if retries.maybe_applied() {
             Err(DocumentError::collection_gone())
         } else {
             Ok(Routed::Gone)
         }
-    }
-
-    /// Returns the shards that now have the keys of a refused request; `None` if it is the shard's
-    /// catalog that is behind, or if the collection is gone.
-    async fn resolve_again(self, address: Address) -> Result<Option<Vec<Address>>> {
-        self.metadata().catch_up().await?;
-        let catalog = self.router.catalog.borrow();
-        let collection =
-            catalog.topic_by_id(address.shard.topic_id).and_then(|it| it.collection.as_ref());
-        let Some(map) = collection.map(|it| it.shard_map()).filter(|map| !address.is_current(map))
-        else {
-            return Ok(None);
-        };
-        if self.caller.transaction.is_some() {
-            return Err(write_conflict("a shard was split during the transaction").into());
-        }
-        let merged = || {
-            DocumentError::failed(
-                Code::QUERY_PLAN_KILLED,
-                "the shards of the collection were merged",
-            )
-        };
-        address.parts(map).map(Some).ok_or_else(merged)
     }
 
     /// Returns a shard's group and what it needs to know of the caller's transaction, if the
@@ -209,7 +182,7 @@ impl Shards<'_> {
 
     /// Corrects the leader cache of a node without a replica, which can miss an election.
     fn refresh_leader(self, id: ShardId) {
-        let shard = self.router.with_shard(id, Partition::clone);
+        let shard = self.router.with_shard(id, |shard, _| shard.clone());
         if let Some(shard) =
             shard.filter(|s| s.hosting_on(self.this_node().0) == Hosting::Elsewhere)
         {
@@ -217,22 +190,25 @@ impl Shards<'_> {
         }
     }
 
+    fn request(
+        self,
+        operation: Operation,
+        membership: Option<Membership>,
+        knows_seal: bool,
+    ) -> Request {
+        let left_ms =
+            self.time_left().and_then(|left| u32::try_from(left.div_ceil(1_000_000)).ok());
+        let (timeout_ms, cluster_time) =
+            (left_ms.unwrap_or(u32::MAX), self.cluster().cluster_time());
+        Request { operation, timeout_ms, cluster_time, membership, knows_seal }
+    }
+
     async fn attempt(
         self,
         to: Destination,
-        Address { shard: id, epoch, .. }: Address,
-        operation: Operation,
-        membership: Option<Membership>,
+        id: ShardId,
+        mut request: Request,
     ) -> Result<Response, ShardError> {
-        let left_ms =
-            self.time_left().and_then(|left| u32::try_from(left.div_ceil(1_000_000)).ok());
-        let mut request = Request {
-            operation,
-            epoch,
-            timeout_ms: left_ms.unwrap_or(u32::MAX),
-            cluster_time: self.cluster().cluster_time(),
-            membership,
-        };
         if let Operation::Scan(scan) = &request.operation
             && scan.index.is_none()
         {
@@ -262,7 +238,12 @@ impl Shards<'_> {
             Response::Indexes(list) => list.time,
             Response::Changes(page) => page.closed,
             Response::Transaction(Status::Prepared(time, _) | Status::Committed(time)) => *time,
-            Response::Transaction(_) | Response::Offset(_) => CommitTime::default(),
+            Response::LogEnd(end) => end.time,
+            Response::Transaction(_)
+            | Response::Offset(_)
+            | Response::Statement(_)
+            | Response::Log(_)
+            | Response::Times(_) => CommitTime::default(),
         });
         self.count_reads(&response);
         Ok(response)
@@ -300,13 +281,53 @@ impl Router {
     /// Returns the group of a shard, or of a partition of a plain topic.
     #[must_use]
     pub fn group_of(&self, id: ShardId) -> Option<GroupId> {
-        self.with_shard(id, |shard| shard.group)
+        self.with_shard(id, |shard, _| shard.group)
     }
 
-    /// Reads the placement of a shard, or of a partition of a plain topic.
-    fn with_shard<T>(&self, id: ShardId, read: impl FnOnce(&Partition) -> T) -> Option<T> {
+    /// Reads the placement of a shard, or of a partition of a plain topic, and whether it is sealed.
+    fn with_shard<T>(&self, id: ShardId, read: impl FnOnce(&Partition, bool) -> T) -> Option<T> {
         let catalog = self.catalog.borrow();
-        catalog.topic_by_id(id.topic_id)?.partitions.get(id.number as usize).map(read)
+        let topic = catalog.topic_by_id(id.topic_id)?;
+        let seal = topic.shards().and_then(|map| map.get(id.number)?.seal);
+        Some(read(topic.shard(id.number)?, seal.is_some()))
+    }
+
+    /// Whether a shard has left the map of a collection that still has its name.
+    fn is_retired(&self, id: ShardId) -> bool {
+        let catalog = self.catalog.borrow();
+        let map = catalog.topic_by_id(id.topic_id).and_then(Topic::shards);
+        map.is_some_and(|map| id.number < map.next_number())
+    }
+
+    /// Returns a collection with the shard map of the local catalog, unless it has lost its name.
+    pub(crate) fn with_current_shards(&self, target: &Target) -> Target {
+        let mut target = target.clone();
+        let current = self.catalog.borrow().topic_by_id(target.topic_id).and_then(Target::of);
+        if let Some(shards) = current.map(|it| Arc::clone(&it.collection.shards))
+            && !Arc::ptr_eq(&shards, &target.collection.shards)
+        {
+            Arc::make_mut(&mut target.collection).shards = shards;
+        }
+        target
+    }
+
+    /// Returns the shards that have the keys of some owners for a read, each once. Other addresses
+    /// stay, and so do those of a collection that is gone.
+    pub(crate) fn successors(&self, of: &[Address], concern: ReadConcern) -> Result<Vec<Address>> {
+        let (catalog, mut all, mut seen) = (self.catalog.borrow(), Vec::new(), BTreeSet::new());
+        for address in of {
+            let found = catalog.topic_by_id(address.shard.topic_id).and_then(Target::of);
+            let Some(target) = found.filter(|_| address.is_for_owner) else {
+                all.push(*address);
+                continue;
+            };
+            let former = target.collection.shards.get(address.shard.number);
+            let Keys { start, end } = former.map_or(Keys::ALL, |shard| shard.keys.clone());
+            let keys = KeyRange { start: start.into(), end: end.into() };
+            let owners = target.for_read(concern)?.owners_of(&[keys]).into_iter();
+            all.extend(owners.filter(|it| seen.insert((it.shard.topic_id, it.shard.number))));
+        }
+        Ok(all)
     }
 }
 

@@ -1,10 +1,14 @@
 //! A collection as a command has found it, and the addresses of its shards.
 
-use crate::{address::Address, collection::options_of};
+use crate::{
+    address::Address,
+    collection::options_of,
+    error::{DocumentError, Result},
+};
 use millpond_bson::Document;
 use millpond_metadata::catalog::{Collection, Namespace, Topic};
-use millpond_query::{Context, Filter};
-use millpond_shard::key::ShardKey;
+use millpond_query::{Code, KeyRange};
+use millpond_shard::ReadConcern;
 use std::sync::Arc;
 
 /// The name under which the views of a database can be read.
@@ -39,35 +43,48 @@ impl Target {
 
     /// Returns the address of the shard with the lowest keys.
     pub(crate) fn first_shard(&self) -> Address {
-        self.owner_of(0)
+        self.owner_of(&[])
     }
 
-    /// Returns the address of the shard that owns the hash of a shard key.
-    pub(crate) fn owner_of(&self, hash: u64) -> Address {
-        Address::new(self.topic_id, self.collection.shard_map().owner_of(hash))
+    /// Returns the address of the shard that owns a key of the shard map.
+    pub(crate) fn owner_of(&self, key: &[u8]) -> Address {
+        Address::of_owner(self.topic_id, self.collection.shards.owner_of(key).number)
     }
 
-    /// Returns the addresses of the shards that can have a match, in order. There is at least one.
-    pub(crate) fn shards_for(
-        &self,
-        key: &ShardKey,
-        filter: &Filter,
-        context: &Context,
-    ) -> Vec<Address> {
-        let Some(hashes) = key.hashes_for(filter, context) else { return self.shards().collect() };
-        let mut owners = Vec::from_iter(hashes.into_iter().map(|hash| self.owner_of(hash)));
-        owners.dedup();
-        if owners.is_empty() { vec![self.first_shard()] } else { owners }
+    /// Returns the addresses of the shards that own any of some ascending ranges of keys, in order.
+    /// There is at least one.
+    pub(crate) fn owners_of(&self, keys: &[KeyRange]) -> Vec<Address> {
+        let owners =
+            keys.iter().flat_map(|it| self.collection.shards.owners_of(&it.start, &it.end));
+        let mut all = Vec::from_iter(owners.map(|it| Address::of_owner(self.topic_id, it.number)));
+        all.dedup();
+        if all.is_empty() { vec![self.first_shard()] } else { all }
     }
 
     /// Whether the collection has more than one shard.
     pub(crate) fn is_sharded(&self) -> bool {
-        self.collection.shard_count() > 1
+        self.collection.shards.serving().len() > 1
     }
 
     /// Returns the addresses of all shards, in order. There is at least one.
     pub(crate) fn shards(&self) -> impl ExactSizeIterator<Item = Address> {
-        self.collection.shard_map().ranges().iter().map(|range| Address::new(self.topic_id, *range))
+        self.collection.shards.serving().map(|it| Address::of_owner(self.topic_id, it.number))
+    }
+
+    /// Returns the collection with the shards that serve a read.
+    ///
+    /// # Errors
+    /// If those of a snapshot are retired.
+    pub(crate) fn for_read(mut self, concern: ReadConcern) -> Result<Self> {
+        let ReadConcern::At(time) = concern else { return Ok(self) };
+        let shards = self.collection.shards.at(time.0).ok_or_else(|| {
+            let message = "the shards of that time have left the collection's history";
+            DocumentError::failed(Code::SNAPSHOT_TOO_OLD, message)
+        })?;
+        if !Arc::ptr_eq(&shards, &self.collection.shards) {
+            Arc::make_mut(&mut self.collection).shards = shards;
+        }
+        Ok(self)
     }
 
     pub(crate) fn is_view(&self) -> bool {

@@ -8,6 +8,8 @@
 mod distribute;
 mod expiry;
 mod predecessors;
+mod recall;
+mod route;
 mod statement_ids;
 pub(crate) mod write;
 

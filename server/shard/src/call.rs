@@ -2,6 +2,7 @@
 
 use crate::{
     error::Malformed,
+    handover::{Adopt, Freeze, LogEnd, LogPage, ReadLog, ReadTimes, Times},
     indexes::{IndexCommand, IndexList},
     request::{Operation, PlanRequest, ReadChanges, ReadConcern, Scan, Write},
     response::{Changes, Planned, Response, Scanned, Totals, Written},
@@ -56,6 +57,10 @@ pub struct AwaitTransactions;
 #[derive(Clone, Copy, Debug)]
 pub struct CheckUnexecuted<'a>(pub TransactionId, pub &'a Write);
 
+/// [`Operation::LastExecuted`].
+#[derive(Clone, Copy, Debug)]
+pub struct LastExecuted(pub TransactionId);
+
 macro_rules! calls {
     ($($call:ty: $this:pat => $operation:expr, $reply:ty: $response:pat => $value:expr;)+) => {
         $(impl ShardCall for $call {
@@ -89,6 +94,11 @@ calls! {
         Status: Response::Transaction(it) => it;
     Publish: Publish(batch) => Operation::Publish(batch.clone()),
         (): Response::Transaction(_) => ();
+    LastExecuted: it => Operation::LastExecuted(it.0), Option<u32>: Response::Statement(it) => it;
+    Freeze: it => Operation::Freeze(it.0), LogEnd: Response::LogEnd(it) => it;
+    Adopt: it => Operation::Adopt(it.clone()), LogEnd: Response::LogEnd(it) => it;
+    ReadLog: it => Operation::ReadLog(*it), LogPage: Response::Log(it) => it;
+    ReadTimes: it => Operation::ReadTimes(*it), Times: Response::Times(it) => it;
     StableOffset: _ => Operation::StableOffset, Offset: Response::Offset(it) => it;
     AwaitTransactions: _ => Operation::AwaitTransactions, (): Response::Transaction(_) => ();
     CheckUnexecuted<'_>: &CheckUnexecuted(retry_id, write) => {

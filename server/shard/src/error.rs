@@ -29,9 +29,9 @@ pub enum ErrorKind {
     /// The collection is about to lose the name by which the request has found it.
     #[error("the collection is being dropped, renamed or replaced")]
     Closed(Fence),
-    /// The sender's shard map and the shard's differ on its range of keys.
-    #[error("the range of the shard has changed")]
-    StaleEpoch,
+    /// Other shards have the keys of this one, now or at the time of the read.
+    #[error("the keys of the shard have moved to others")]
+    Moved,
     /// The request's timeout has passed.
     #[error("the operation exceeded its time limit")]
     TimedOut,

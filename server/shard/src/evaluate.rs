@@ -1,7 +1,7 @@
 //! Parses statements, and decides what they do to a document.
 
 use crate::{
-    key::ShardKey,
+    key::{ShardKey, placement_key},
     record::{Change, ChangeKind},
     request::{Action, Image, Modify, Step},
     response::Outcome,
@@ -11,7 +11,7 @@ use crate::{
 use bytes::Bytes;
 use millpond_bson::{Document, ObjectId, ValueRef, doc, key};
 use millpond_query::{
-    Code, Collator, Context, Effort, Error, Filter, Projection, Result, Sort, Update,
+    Code, Collator, Context, Effort, Error, Filter, KeyRange, Projection, Result, Sort, Update,
     bind_variables,
     plan::{Hints, Query},
     prepare_insert,
@@ -95,6 +95,7 @@ pub struct Plan {
     projection: Option<Projection>,
     shard_key: Option<ShardKey>,
     rank_max: Option<Bytes>,
+    within: Option<KeyRange>,
     /// Whether all matches change.
     pub multi: bool,
     /// Whether a document is inserted if none matches.
@@ -158,6 +159,7 @@ impl Plan {
                 Some(Step::Execute { rank_max, .. }) => rank_max.clone(),
                 _ => None,
             },
+            within: modify.within.clone(),
             multi,
             upsert,
             returns,
@@ -219,7 +221,10 @@ impl Plan {
             Some(_) => self.rank(document)? == self.required_rank,
             None => self.matcher.matches(document)?,
         };
-        if !is_match {
+        let placed = || placement_key(self.shard_key.as_ref(), document);
+        if !is_match
+            || self.within.as_ref().is_some_and(|keys| !placed().is_ok_and(|it| keys.contains(&it)))
+        {
             return Ok(Verdict::NoMatch);
         }
         self.check_projection(Image::Before, document)?;

@@ -9,7 +9,7 @@
 
 use millpond_bson::{Document, ObjectId, Timestamp, Type, ValueRef, compare, key};
 use millpond_query::{
-    Code, Context, Error, Filter, Path, Result,
+    Code, Context, Error, Filter, KeyRange, Path, Result,
     filter::{Comparison, Node, Predicate},
 };
 use std::{collections::BTreeSet, ops::RangeInclusive};
@@ -71,6 +71,12 @@ impl ShardKey {
         self.fields[self.hashed].is_id()
     }
 
+    /// Returns the path of the hashed field.
+    #[must_use]
+    pub fn hashed_name(&self) -> String {
+        self.fields[self.hashed].to_string()
+    }
+
     /// Returns the value of each field. Fails if one cannot be part of a shard key.
     pub fn values<'a>(&self, document: &'a Document) -> Result<Vec<ValueRef<'a>>> {
         self.fields.iter().map(|path| value_at(path, document)).collect()
@@ -83,9 +89,17 @@ impl ShardKey {
 
     /// Returns the hashes that a match can have; `None` for all.
     #[must_use]
-    pub fn hashes_for(&self, filter: &Filter, context: &Context) -> Option<BTreeSet<u64>> {
+    fn hashes_for(&self, filter: &Filter, context: &Context) -> Option<BTreeSet<u64>> {
         let path = &self.fields[self.hashed];
         Search { path, context, bytes_left: HASHED_BYTES_MAX }.of_node(filter.root())
+    }
+
+    /// Returns the keys of the shard map that a match can have, ascending.
+    #[must_use]
+    pub fn ranges_for(&self, filter: &Filter, context: &Context) -> Vec<KeyRange> {
+        let point = |hash: u64| KeyRange::point(hash.to_be_bytes());
+        let all = || vec![KeyRange { start: Vec::new(), end: point(u64::MAX).end }];
+        self.hashes_for(filter, context).map_or_else(all, |it| it.into_iter().map(point).collect())
     }
 
     /// Returns the hash of an upsert. Fails unless its filter gives each field one value.
@@ -134,19 +148,31 @@ impl ShardKey {
     }
 }
 
-/// Returns a new `_id` that belongs to the shard which `statement` selects, whatever the time and
-/// the random number are. So all attempts of an insert meet at the shard that remembers them.
+/// Returns the key of a document in the shard map of its collection.
+pub fn placement_key(shard_key: Option<&ShardKey>, document: &Document) -> Result<Vec<u8>> {
+    match shard_key {
+        Some(shard_key) => Ok(shard_key.hash_of(document)?.to_be_bytes().into()),
+        None => Ok(key::encode(document.get("_id").unwrap_or(ValueRef::ObjectId(GENERATED)))),
+    }
+}
+
+/// Stands for the `_id` that a shard generates. All such documents go to the shard that owns it, so
+/// the attempts of a write meet there.
+pub const GENERATED: ObjectId = ObjectId([0xff; 12]);
+
+/// Returns the hash that selects the shard of a statement whose `_id` is generated and hashed.
 #[must_use]
-pub fn id_for(
-    statement: &[u8],
-    range_of: impl FnOnce(u64) -> RangeInclusive<u64>,
-    seconds: u32,
-    random: u64,
-) -> Option<ObjectId> {
+pub fn hash_of_statement(statement: &[u8]) -> u64 {
+    xxh3_64(statement)
+}
+
+/// Returns a new `_id` whose hash is in a range, whatever the time and the random number are. So all
+/// attempts of an insert meet at the shard that remembers them.
+#[must_use]
+pub fn id_for(wanted: RangeInclusive<u64>, seconds: u32, random: u64) -> Option<ObjectId> {
     /// Candidates that are expected in the range. All miss it with a probability of e^-64.
     const HITS: u64 = 64;
     const TRIES_MAX: u64 = 1 << 20;
-    let wanted = range_of(xxh3_64(statement));
     let ranges = u64::MAX / (wanted.end() - wanted.start()).max(1);
     (0..HITS.saturating_mul(ranges).min(TRIES_MAX))
         .map(|step| ObjectId::new(seconds, random.wrapping_add(step)))
@@ -279,8 +305,9 @@ mod tests {
 
     #[test]
     fn ids_of_one_statement_share_a_shard() {
-        let range_of = |hash: u64| hash >> 54 << 54..=hash | u64::MAX >> 10;
-        let ids = [(1, 2), (3, 4 << 40)].map(|(time, random)| id_for(b"x", range_of, time, random));
+        let hash = hash_of_statement(b"x");
+        let wanted = || hash >> 54 << 54..=hash | u64::MAX >> 10;
+        let ids = [(1, 2), (3, 4 << 40)].map(|(time, random)| id_for(wanted(), time, random));
         assert_ne!(ids[0], ids[1]);
         assert_eq!(shard_of(ids[0].expect("found")), shard_of(ids[1].expect("found")));
     }

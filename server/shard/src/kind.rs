@@ -26,6 +26,8 @@ pub enum ChangeKind {
     End,
     /// Ends a generation of the collection: see [`crate::fence::Fence`]. The value is empty.
     Fence,
+    /// Gives changes of other shards their offsets in a partition: see [`crate::order`].
+    Order,
 }
 
 impl ChangeKind {

@@ -25,6 +25,7 @@
 //! - [`view`]: the changes as consumers of the collection's topic receive them
 //! - [`provenance`], [`shipping`]: how changes travel between regions
 //! - [`key`], [`ballot`]: where the writes and reads of a sharded collection run
+//! - [`handover`]: how shards pass their keys on; [`order`]: how their changes get offsets in a topic
 //! - [`stage_cache`]: the parsed stages of recent scans
 //! - [`version`]: versions of replicated documents, and how the states of two regions merge
 
@@ -38,9 +39,11 @@ pub mod entry;
 pub mod error;
 pub mod evaluate;
 pub mod fence;
+pub mod handover;
 pub mod indexes;
 pub mod key;
 mod kind;
+pub mod order;
 pub mod pending;
 pub mod planning;
 pub mod proto;

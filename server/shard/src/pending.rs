@@ -7,7 +7,9 @@
 
 use crate::{
     entry::{Entry, INLINE_BYTES_MAX},
+    fence::Fence,
     indexes::RECORD_KEY,
+    order::{self, Run},
     record::{Backlog, Change, ChangeKind, Committed, Provenance},
     response::Totals,
     state::State,
@@ -254,6 +256,27 @@ impl<M> Pending<M> {
             let (time, totals) = (self.next_time(now), self.state.totals);
             self.push(&mut Change { time, totals, ..Change::fence(generation) });
         }
+    }
+
+    /// Stages a freeze, unless the generation has one, or a later generation is closed.
+    pub fn stage_freeze(&mut self, generation: u64, now: CommitTime) {
+        let holds = |fence: Fence| self.state.is_frozen || fence.generation > generation;
+        if !self.state.fence_of(generation).is_some_and(holds) {
+            let (time, totals) = (self.next_time(now), self.state.totals);
+            self.push(&mut Change { time, totals, ..Change::freeze(generation) });
+        }
+    }
+
+    /// Stages an order record with 1 to [`order::OFFSETS_MAX`] offsets. Returns the offset after it.
+    pub fn stage_order(&mut self, runs: &[Run], time: CommitTime) -> Offset {
+        let record = Change { totals: self.state.totals, ..order::record(runs, time) };
+        let (base_offset, skipped) = (self.state.end, order::span(runs) - 1);
+        let mut records = Builder::new(Compression::None, HEADER_BYTES + record.bytes_max());
+        records.skip_offsets(skipped as u32);
+        record.append_to(&mut records);
+        self.batches.push_back(Batch { records, base_offset, has_documents: false, bytes_max: 0 });
+        self.state.advance(base_offset.plus(skipped), &record);
+        self.state.end
     }
 
     /// Gives all further records a time after `time`. Unlike [`Pending::close_time`], this does

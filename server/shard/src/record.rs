@@ -45,6 +45,8 @@ const OVERHEAD_BYTES_MAX: usize = 168;
 
 /// The start of the key of a fence, before its generation. No `_id` has it.
 const FENCE_PREFIX: &[u8] = b"\0fence";
+/// The same if the fence freezes the source of a handover.
+const FREEZE_PREFIX: &[u8] = b"\0freeze";
 
 const HAS_ID: u16 = 1;
 const HAS_ORIGIN: u16 = 2;
@@ -213,11 +215,23 @@ impl Change {
         Self::new(ChangeKind::Fence, [FENCE_PREFIX, &generation.to_be_bytes()].concat().into())
     }
 
+    /// Returns the fence that also freezes a shard.
+    #[must_use]
+    pub fn freeze(generation: u64) -> Self {
+        Self::new(ChangeKind::Fence, [FREEZE_PREFIX, &generation.to_be_bytes()].concat().into())
+    }
+
+    /// Whether this is a [freeze](Self::freeze).
+    #[must_use]
+    pub fn is_freeze(&self) -> bool {
+        self.key.starts_with(FREEZE_PREFIX)
+    }
+
     /// Returns the generation that a [`ChangeKind::Fence`] closes.
     #[must_use]
     pub fn fenced_generation(&self) -> Option<u64> {
         let key = (self.kind == ChangeKind::Fence).then_some(&self.key)?;
-        Some(u64::from_be_bytes(key.strip_prefix(FENCE_PREFIX)?.try_into().ok()?))
+        Some(u64::from_be_bytes(*key.last_chunk()?))
     }
 
     /// An upper bound of the record's size.

@@ -1,6 +1,7 @@
 //! Requests to the leader of a shard. Filters and updates travel as BSON and are parsed there.
 
 use crate::{
+    handover::{Adopt, ReadLog, ReadTimes},
     indexes::IndexCommand,
     time::CommitTime,
     transaction::{Command, Membership, TransactionId},
@@ -22,7 +23,7 @@ use std::ops::Range;
 pub struct ShardId {
     /// The id of its collection's topic, which a rename or a drop ends.
     pub topic_id: u64,
-    /// Its partition of that topic.
+    /// Its number in the shard map or, for a plain topic, that of a partition.
     pub number: u32,
 }
 
@@ -37,9 +38,8 @@ pub struct Request {
     pub cluster_time: CommitTime,
     /// The transaction within which a read or a write executes.
     pub membership: Option<Membership>,
-    /// The epoch of the shard's range of keys in the sender's shard map; `None` if the request does
-    /// not depend on that range.
-    pub epoch: Option<u64>,
+    /// Whether the sender knows that the shard is sealed, and wants its last state.
+    pub knows_seal: bool,
 }
 
 /// What a request executes. Each variant has its variant of [`crate::Response`].
@@ -84,6 +84,16 @@ pub enum Operation {
         /// The number of statements.
         count: u32,
     },
+    /// Returns the id of the last statement of a retryable write that has changed a document.
+    LastExecuted(TransactionId),
+    /// See [`crate::handover::Freeze`].
+    Freeze(u64),
+    /// Adds copies to the target of a handover.
+    Adopt(Adopt),
+    /// Reads stored batches.
+    ReadLog(ReadLog),
+    /// Lists the times of changes.
+    ReadTimes(ReadTimes),
 }
 
 /// Statements that execute one after the other. The change of each document is atomic.
@@ -175,6 +185,9 @@ pub struct Modify {
     pub shard_key: Option<Document>,
     /// Set if several shards can match, and only one may change a document.
     pub step: Option<Step>,
+    /// The keys of the shard map that a match must have, if other shards have executed the statement
+    /// for the remaining keys of this one.
+    pub within: Option<KeyRange>,
 }
 
 /// A step of a statement that changes one document at one of several shards.
@@ -215,6 +228,7 @@ impl Modify {
             fields: None,
             shard_key: None,
             step: None,
+            within: None,
         }
     }
 }

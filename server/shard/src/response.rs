@@ -2,6 +2,7 @@
 
 use crate::{
     authors::Authors,
+    handover::{LogEnd, LogPage, Times},
     indexes::IndexList,
     kind::ChangeKind,
     provenance::Copied,
@@ -32,6 +33,14 @@ pub enum Response {
     Transaction(Status),
     /// The response to a request for an offset.
     Offset(Offset),
+    /// The response to [`crate::Operation::LastExecuted`].
+    Statement(Option<u32>),
+    /// The response to a step of a handover.
+    LogEnd(LogEnd),
+    /// The response to a read of stored batches.
+    Log(LogPage),
+    /// The response to a request for the times of changes.
+    Times(Times),
 }
 
 /// The results of a write.
@@ -109,6 +118,8 @@ pub enum Offer {
     },
     /// The ballot is too low. The next one must be later than this time.
     Outbid(CommitTime),
+    /// The shard has no match, and an earlier attempt has gone beyond the statement.
+    Passed,
 }
 
 /// A page of a scan.

@@ -170,6 +170,13 @@ impl History {
         self.runs.last_key_value().is_some_and(|(last, _)| statement < *last)
     }
 
+    /// Returns the id of the last statement that has changed a document.
+    #[must_use]
+    pub fn last_statement(&self) -> Option<u32> {
+        let (first, run) = self.runs.last_key_value()?;
+        Some(first.saturating_add(run.statements.saturating_sub(1)))
+    }
+
     /// Returns the change that a statement has made, if any.
     #[must_use]
     pub fn find(&self, statement: u32) -> Option<Executed> {

@@ -29,6 +29,10 @@ pub struct State {
     pub indexes_offset: Option<Offset>,
     /// The last fence. The encoding of the state is older than this field, and leaves it out.
     pub fence: Option<Fence>,
+    /// Whether that is a freeze. The encoding leaves this out too, and the next field.
+    pub is_frozen: bool,
+    /// The time of the last order record. Of the other fields, such a record changes only `end`.
+    pub ordered_until: Option<CommitTime>,
 }
 
 impl Wire for State {
@@ -47,7 +51,7 @@ impl Wire for State {
         let ceiling = Some(CommitTime::take(input)?).filter(|it| *it != CommitTime::END);
         let (ceiling_offset, indexes_offset) = (Wire::take(input)?, Wire::take(input)?);
         let ceiling = ceiling.unwrap_or(time);
-        Ok(Self { end, time, totals, ceiling, ceiling_offset, indexes_offset, fence: None })
+        Ok(Self { end, time, totals, ceiling, ceiling_offset, indexes_offset, ..Self::default() })
     }
 }
 
@@ -60,13 +64,19 @@ impl State {
 
     /// Extends the prefix by the record at `offset`.
     pub fn advance(&mut self, offset: Offset, change: &Change) {
-        (self.end, self.time, self.totals) = (offset.plus(1), change.time, change.totals);
+        self.end = offset.plus(1);
+        if change.kind == ChangeKind::Order {
+            self.ordered_until = Some(change.time);
+            return;
+        }
+        (self.time, self.totals) = (change.time, change.totals);
         if let Some(ceiling) = change.ceiling() {
             (self.ceiling, self.ceiling_offset) = (ceiling, Some(offset));
         } else if change.kind == ChangeKind::Indexes {
             self.indexes_offset = Some(offset);
         } else if let Some(generation) = change.fenced_generation() {
             self.fence = Some(Fence { generation, time: change.time });
+            self.is_frozen = change.is_freeze();
         }
     }
 }

@@ -20,7 +20,7 @@ wire_struct!(Totals { documents, bytes });
 wire_struct!(IndexId { 0 });
 wire_enum!(ChangeKind {
     1 => Insert, 2 => Update, 3 => Replace, 4 => Delete, 5 => Ceiling, 6 => Indexes,
-    7 => Prepare, 8 => Commit, 9 => End, 10 => Fence
+    7 => Prepare, 8 => Commit, 9 => End, 10 => Fence, 11 => Order
 });
 wire_struct!(Fence { generation, time });
 wire_struct!(QueryError { code, message, details });

@@ -8,6 +8,7 @@ use crate::{
     codec::Wire,
     error::{Error, ErrorKind},
     fence::Fence,
+    handover::{Adopt, LogEnd, LogPage, ReadLog, ReadTimes, Times, Transfer},
     indexes::{IndexCommand, IndexList, IndexStatus},
     kind::ChangeKind,
     proto::{Decoded, Proto, Raw},
@@ -45,6 +46,8 @@ proto_enums! {
         19 => Transaction(1: id, 2: command), 20 => Publish(1: batch), 21 => StableOffset,
         22 => AwaitTransactions, 23 => Close { 1: generation, 2: only_if_empty },
         24 => CheckUnexecuted { 1: retry_id, 2: first, 3: count },
+        25 => LastExecuted(1: retry_id), 26 => Freeze(1: generation), 27 => Adopt(1: request),
+        28 => ReadLog(1: request), 29 => ReadTimes(1: request),
     }
     Statement { 1 => Insert(1: document), 2 => Modify(1: modify) }
     Step { 1 => Probe(1: ballot), 2 => Execute { 1: ballot, 2: rank_max } }
@@ -59,7 +62,7 @@ proto_enums! {
 
 proto_structs! {
     ShardId { 1: topic_id, 2: number }
-    Request { 1: timeout_ms, 2: cluster_time, 3: membership, 4: operation, 5: epoch }
+    Request { 1: timeout_ms, 2: cluster_time, 3: membership, 4: operation, 6: knows_seal }
     Write {
         1: ordered, 2: variables, 3: keep_empty_timestamps, 4: retry_id, 5: first_statement,
         6: rules, 7: statements, 8: statement_ids,
@@ -68,7 +71,7 @@ proto_structs! {
     SessionId { 1: uuid, 2: user }
     Modify {
         1: filter, 2: action, 3: multi, 4: sort, 5: collation, 6: hint, 7: returns, 8: fields,
-        9: shard_key, 10: step,
+        9: shard_key, 10: step, 11: within,
     }
     Ballot { 1: time, 2: random }
     Scan {
@@ -85,8 +88,12 @@ proto_enums! {
         1 => Written(1: written), 2 => Scanned(1: page), 3 => Stats(1: totals, 2: time),
         10 => Planned(1: plan), 11 => Indexes(1: list), 18 => Changes(1: page),
         19 => Transaction(1: status), 21 => Offset(1: offset),
+        25 => Statement(1: id), 26 => LogEnd(1: end), 28 => Log(1: page), 29 => Times(1: page),
     }
-    Offer { 1 => Nothing, 2 => Match { 1: rank, 2: key, 3: is_passed }, 3 => Outbid(1: time) }
+    Offer {
+        1 => Nothing, 2 => Match { 1: rank, 2: key, 3: is_passed }, 3 => Outbid(1: time),
+        4 => Passed,
+    }
 }
 
 proto_structs! {
@@ -110,7 +117,7 @@ proto_enums! {
     }
     ChangeKind {
         1 => Insert, 2 => Update, 3 => Replace, 4 => Delete, 5 => Ceiling, 6 => Indexes,
-        7 => Prepare, 8 => Commit, 9 => End, 10 => Fence,
+        7 => Prepare, 8 => Commit, 9 => End, 10 => Fence, 11 => Order,
     }
 }
 
@@ -155,7 +162,7 @@ proto_enums! {
     }
     ErrorKind {
         1 => UnknownShard, 2 => NotLeader(1: node), 3 => Unavailable(1: why), 4 => TimedOut,
-        5 => Failed(1: why), 17 => Closed(1: fence), 18 => StaleEpoch,
+        5 => Failed(1: why), 17 => Closed(1: fence), 18 => Moved,
     }
 }
 
@@ -178,6 +185,19 @@ proto_structs! {
     Versioned { 1: version, 2: document }
     Origin { 1: transaction, 2: statement, 3: is_first }
     Copied { 1: author, 2: time, 3: via }
+}
+
+// Handovers.
+proto_enums! {
+    Transfer { 1 => Indexes(1: specs), 2 => Document(1: document), 3 => Deletion(1: id) }
+}
+proto_structs! {
+    Adopt { 1: from, 2: copies, 3: after, 4: expected_bytes }
+    LogEnd { 1: offset, 2: time }
+    ReadLog { 1: from, 2: end, 3: bytes_max }
+    LogPage { 1: batches, 2: next, 3: has_more }
+    ReadTimes { 1: after, 2: from, 3: close, 4: is_current }
+    Times { 1: changes, 2: next, 3: closed, 4: has_more }
 }
 
 proto_newtypes!(Code, IndexId);

@@ -43,3 +43,14 @@ fn transfers_and_their_events_commit_together_when_nodes_are_killed() {
 fn projections_equal_a_recomputation_when_nodes_are_killed() {
     drive("projections.py", "kills", 3, "256MiB");
 }
+
+#[test]
+fn split_collection_answers_as_a_whole_one() {
+    drive("elastic.py", "commands", 3, "256MiB");
+}
+
+/// For a long run, set `HANDOVERS` and `HANDOVER_KILLS`, and raise `CLIENT_TIMEOUT_SECS`.
+#[test]
+fn handovers_lose_nothing_when_nodes_are_killed() {
+    drive("elastic.py", "kills", 3, "256MiB");
+}

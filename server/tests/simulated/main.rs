@@ -47,6 +47,7 @@ mod clocks;
 mod damage;
 mod deposed;
 mod documents;
+mod elastic;
 mod full_disk;
 mod growth;
 mod history;

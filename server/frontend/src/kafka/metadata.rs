@@ -37,7 +37,9 @@ pub(super) fn estimate_memory(frontend: &Frontend, request: &Request) -> usize {
     let (topics, partitions) = match req {
         Some(names) => {
             let known = names.iter().filter_map(|topic| {
-                topic.name.and_then(|name| catalog.topic(&name).map(|t| t.partitions.len()))
+                topic
+                    .name
+                    .and_then(|name| catalog.topic(&name).map(|t| t.public_partitions().len()))
             });
             (names.len(), known.sum::<usize>())
         }
@@ -169,7 +171,7 @@ pub(super) async fn refresh_leaders(
             catalog
                 .topic(name.as_ref())
                 .iter()
-                .flat_map(|topic| &topic.partitions)
+                .flat_map(|topic| topic.public_partitions())
                 .filter_map(replicated),
         );
     }
@@ -308,7 +310,7 @@ fn describe(frontend: &Frontend, topic: &OurTopic) -> Topic {
         name: Some(StrBytes::from_string(topic.name.clone())),
         topic_id: topic_id(frontend, topic.topic_id),
         is_internal: topic.internal,
-        partitions: topic.partitions.iter().enumerate().map(partition).collect(),
+        partitions: topic.public_partitions().iter().enumerate().map(partition).collect(),
         topic_authorized_operations: OPERATIONS_UNKNOWN,
     }
 }

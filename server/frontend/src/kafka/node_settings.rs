@@ -93,7 +93,7 @@ fn started_with(frontend: &Frontend, conn: &Conn) -> Vec<Described> {
 fn fixed(frontend: &Frontend) -> Vec<Described> {
     let offsets = frontend.core.catalog.borrow().topic(OFFSETS).map_or((0, 0), |topic| {
         (
-            topic.partitions.len(),
+            topic.public_partitions().len(),
             topic.partitions.first().map_or(0, |partition| partition.nodes().len()),
         )
     });

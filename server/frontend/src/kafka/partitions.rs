@@ -56,8 +56,12 @@ pub(super) async fn create(
 
 /// Validates one entry of the request and converts it to a topic change.
 fn change(frontend: &Frontend, topic: &CreatePartitionsTopic) -> Result<AlterTopic, Refused> {
-    let have =
-        frontend.core.catalog.borrow().topic(&topic.name).map(|topic| topic.partitions.len());
+    let have = frontend
+        .core
+        .catalog
+        .borrow()
+        .topic(&topic.name)
+        .map(|topic| topic.public_partitions().len());
     let have =
         have.ok_or_else(|| refused(codes::UNKNOWN_TOPIC_OR_PARTITION, "there is no such topic"))?;
     let more = usize::try_from(topic.count)

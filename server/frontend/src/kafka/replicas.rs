@@ -244,7 +244,8 @@ fn placement(
 ) -> Result<Placement, (i16, &'static str)> {
     let catalog = frontend.core.catalog.borrow();
     let partition = u32::try_from(req.partition_index).unwrap_or(u32::MAX);
-    let known = catalog.topic(topic).and_then(|topic| topic.partitions.get(partition as usize));
+    let known =
+        catalog.topic(topic).and_then(|topic| topic.public_partitions().get(partition as usize));
     let known = known.ok_or((codes::UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition"))?;
     let Some(brokers) = &req.replicas else {
         if known.replicas.as_ref().is_none_or(|replicas| replicas.is_converged()) {
@@ -359,7 +360,9 @@ pub(super) async fn elect(
             let catalog = frontend.core.catalog.borrow();
             catalog
                 .topics()
-                .map(|topic| (topic.name.clone(), (0..topic.partitions.len() as i32).collect()))
+                .map(|topic| {
+                    (topic.name.clone(), (0..topic.public_partitions().len() as i32).collect())
+                })
                 .collect()
         }
     };
@@ -433,7 +436,8 @@ enum LeaderState {
 fn leader_state(frontend: &Frontend, topic: &str, partition: i32) -> LeaderState {
     let catalog = frontend.core.catalog.borrow();
     let number = usize::try_from(partition).unwrap_or(usize::MAX);
-    let Some(p) = catalog.topic(topic).and_then(|topic| topic.partitions.get(number)) else {
+    let Some(p) = catalog.topic(topic).and_then(|topic| topic.public_partitions().get(number))
+    else {
         return LeaderState::Unknown;
     };
     if p.replicas.is_none() {
@@ -501,7 +505,8 @@ pub(super) async fn log_dirs(
                     .with_partition_size(*size as i64),
             )
         };
-        let partitions: Vec<_> = topic.partitions.iter().enumerate().filter_map(here).collect();
+        let partitions: Vec<_> =
+            topic.public_partitions().iter().enumerate().filter_map(here).collect();
         if !partitions.is_empty() {
             topics.push(
                 DescribeLogDirsTopic::default()

@@ -146,6 +146,10 @@ commands! {
 
     enableSharding | enablesharding => sharding::enable, User, [Admin, Writes];
     shardCollection | shardcollection => sharding::shard_collection, InHandler, [Admin, Writes];
+    split => sharding::split, InHandler, [Admin, Writes];
+    mergeChunks => sharding::merge, InHandler, [Admin, Writes];
+    moveChunk | movechunk => sharding::relocate, InHandler, [Admin, Writes];
+    listChunks => sharding::list_chunks, InHandler, [Admin];
     listShards | listshards => sharding::list_shards, Cluster(Describe), [Admin];
 
     commitOffsets => transactions::commit_offsets, InHandler, [Transactional];

@@ -93,7 +93,7 @@ pub(super) async fn cluster_catalog(call: &Call<'_>, lists_shards: bool) -> Resu
         let mut entry = with_fields(&doc! {"ns": namespace.as_str(), "db": namespace.database()});
         entry.extend(listed.iter().filter(|(field, _)| *field != "name"));
         entry.append("sharded", key.is_some()).append_some("shardKey", key);
-        let count = collection.sharding.as_ref().map(|sharding| sharding.shards() as i32);
+        let count = collection.sharding.as_ref().map(|sharding| sharding.partitions as i32);
         entry.append_some("numInitialChunks", count).append_some("shards", nodes);
         entry.finish()
     });

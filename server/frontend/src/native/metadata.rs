@@ -144,7 +144,7 @@ pub(super) fn topic_info(
     TopicInfo {
         name: topic.name.clone(),
         topic_id: topic.topic_id,
-        partitions: topic.partitions.iter().enumerate().map(partition).collect(),
+        partitions: topic.public_partitions().iter().enumerate().map(partition).collect(),
         settings: if *brief { Vec::new() } else { topic.settings.to_wire() },
         collection: topic.collection.iter().map(|it| it.namespace.to_string()).collect(),
         internal: topic.internal,

@@ -107,7 +107,8 @@ impl Partition {
     }
 
     /// Returns the nodes of the target replicas, preferred leader first.
-    pub(super) fn target_nodes(&self) -> Vec<u64> {
+    #[must_use]
+    pub fn target_nodes(&self) -> Vec<u64> {
         self.replicas
             .as_ref()
             .map_or_else(|| vec![FOUNDER], |r| r.wanted.iter().map(|r| r.node).collect())
@@ -314,7 +315,7 @@ impl Catalog {
         }
     }
 
-    /// Reassigns a partition to the given nodes. An empty list cancels a reassignment.
+    /// Reassigns an existing partition to the given nodes. An empty list cancels a reassignment.
     pub(super) fn reassign(
         &self,
         ids: &mut Ids,
@@ -322,24 +323,14 @@ impl Catalog {
         placement: &Placement,
     ) -> Result<(), CatalogError> {
         let Placement { partition: number, nodes } = placement;
-        let name = topic.name.clone();
-        let refuse = |why: String| CatalogError::BadPlacement {
-            name,
-            partition: *number,
-            nodes: nodes.clone(),
-            why,
-        };
-        let Some(partition) = topic.partitions.get_mut(*number as usize) else {
-            return Err(refuse("there is no such partition".into()));
-        };
         if let Some(why) = self.assignment_error(nodes).filter(|_| !nodes.is_empty()) {
-            return Err(refuse(why));
+            return Err(bad_placement(topic, placement, &why));
         }
         if self.has_only_founder() {
             // The partition stays unreplicated on the only node.
             return Ok(());
         }
-        let replicas = partition.replicate(ids);
+        let replicas = topic.partitions[*number as usize].replicate(ids);
         if nodes.is_empty() {
             replicas.set_target(replicas.now.clone());
         } else {
@@ -728,4 +719,9 @@ impl Catalog {
         }
         effects
     }
+}
+
+pub(super) fn bad_placement(topic: &Topic, placement: &Placement, why: &str) -> CatalogError {
+    let Placement { partition, nodes } = placement.clone();
+    CatalogError::BadPlacement { name: topic.name.clone(), partition, nodes, why: why.into() }
 }

@@ -11,8 +11,7 @@ mod tests;
 
 use super::{
     Catalog, CatalogError, Collection, DROPPED, Departure, Fate, Ids, Namespace, Plan, Renamed,
-    STAGING, ShardMap, Topic, TopicSettings, cluster::NewReplicas, namespace::topic_prefix,
-    records,
+    STAGING, Topic, TopicSettings, cluster::NewReplicas, namespace::topic_prefix, records,
 };
 use crate::keyed::Record;
 use bytes::Bytes;
@@ -147,18 +146,6 @@ impl Catalog {
         self.counts.collections().iter().map(|(name, count)| (name.as_str(), *count))
     }
 
-    /// Gives a sharded collection another map of its partitions, in this copy of the catalog only.
-    /// No record does that yet, so it serves the fake clusters of tests. Returns `None` if the
-    /// collection or one of the partitions is missing.
-    pub fn replace_shard_map(&mut self, topic_id: u64, map: ShardMap) -> Option<()> {
-        let mut topic = self.topic_by_id(topic_id)?.clone();
-        map.ranges()
-            .iter()
-            .try_for_each(|it| topic.partitions.get(it.number as usize).map(drop))?;
-        Arc::make_mut(topic.collection.as_mut()?).sharding.as_mut()?.map = map;
-        self.put_topic(topic.name.clone(), topic).ok().map(drop)
-    }
-
     /// Plans a change. A new collection has `replication` replicas (0 for the default) of each
     /// shard, in one of `log_dirs` log directories.
     pub fn plan_collection(
@@ -204,14 +191,15 @@ impl Catalog {
         }
         let name = new.namespace.topic();
         self.check_options(&new.options, &[])?;
-        let partitions = new.shard_count().max(1);
+        let partitions = new.partitions();
         check_limit("shards", partitions as usize, SHARDS_MAX as usize)?;
         self.check_count(&name, partitions, partitions as usize)?;
         let has_chosen_replication = replication != 0 && !new.namespace.is_config();
         let replication = self.check_replication(&name, replication)?;
+        let Collection { namespace, uuid, options, sharding, .. } = new.clone();
         let topic = Topic {
             has_chosen_replication,
-            collection: Some(Arc::new(new.clone())),
+            collection: Some(Collection::new(namespace, uuid, options, sharding).into()),
             ..Topic::new(&name, false, TopicSettings::of_collection())
         };
         Ok(self.planned_topic(topic, &NewReplicas::Chosen { partitions, replication }, log_dirs))

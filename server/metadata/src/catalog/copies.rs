@@ -2,8 +2,7 @@
 //! definitions, and protects them.
 
 use super::{
-    Catalog, CatalogError, Collection, Namespace, Plan, SHARDS_MAX, ShardMap, Sharding, Topic,
-    TopicSettings,
+    Catalog, CatalogError, Collection, Namespace, Plan, SHARDS_MAX, Sharding, Topic, TopicSettings,
     cluster::NewReplicas,
     collections::check_limit,
     names, records,
@@ -142,10 +141,7 @@ fn defined(topic: Topic, stream: &Stream) -> Result<Topic, CatalogError> {
 fn collection_of(defined: &CollectionDefinition, shards: u32) -> Result<Collection, CatalogError> {
     let key = Some(&defined.shard_key).filter(|key| !key.is_empty());
     check_limit("shards", shards as usize, SHARDS_MAX as usize)?;
-    Ok(Collection {
-        namespace: Namespace::parse(&defined.namespace)?,
-        uuid: defined.uuid,
-        options: defined.options.clone().into(),
-        sharding: key.map(|key| Sharding { key: key.clone().into(), map: ShardMap::even(shards) }),
-    })
+    let sharding = key.map(|key| Sharding { key: key.clone().into(), partitions: shards.max(1) });
+    let namespace = Namespace::parse(&defined.namespace)?;
+    Ok(Collection::new(namespace, defined.uuid, defined.options.clone().into(), sharding))
 }

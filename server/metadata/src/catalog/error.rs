@@ -78,6 +78,12 @@ pub enum CatalogError {
         /// The reason.
         why: String,
     },
+    /// The shards of a collection cannot change in this way.
+    #[error("the shards of the collection cannot change: {why}")]
+    Handover {
+        /// The reason.
+        why: String,
+    },
     /// A topic of the name exists.
     #[error("topic {name} exists")]
     TopicExists {
@@ -255,6 +261,7 @@ impl CatalogError {
             | Self::BadPlacement { .. }
             | Self::BadBeside { .. }
             | Self::Backup { .. }
+            | Self::Handover { .. }
             | Self::UnknownNode { .. }
             | Self::NodeRemoved { .. }
             | Self::StaleDisk { .. }
@@ -291,6 +298,7 @@ impl CatalogError {
             | Self::UnknownTopic { .. }
             | Self::Outdated { .. }
             | Self::Backup { .. }
+            | Self::Handover { .. }
             | Self::UnknownNode { .. }
             | Self::NodeRemoved { .. }
             | Self::StaleDisk { .. }
@@ -342,6 +350,7 @@ impl CatalogError {
             Self::UnknownTopic { .. } => {
                 "see `millpond topic list`, or create it with `millpond topic create`".into()
             }
+            Self::Handover { .. } => "see `millpond collection shards`".into(),
             Self::Backup { .. } => "see `millpond restore status`".into(),
             Self::Outdated { .. } => "refresh the metadata and retry".into(),
             Self::Internal { .. } => "internal topics cannot be altered or deleted".into(),

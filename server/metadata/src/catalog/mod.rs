@@ -28,6 +28,7 @@ mod counts;
 mod departures;
 mod disk_generation;
 mod error;
+mod handovers;
 pub mod names;
 mod namespace;
 mod node;
@@ -59,13 +60,14 @@ pub use collections::{
 pub use departures::{DEPARTURES_MAX, Departure, Fate, Holder};
 pub use disk_generation::{DISK_GENERATION_INTERVAL, DiskGeneration};
 pub use error::CatalogError;
+pub use handovers::{BORDER_BYTES_MAX, HandoverPlan, NewShard, ShardChange, ShardStep};
 pub use namespace::Namespace;
 pub use node::{Node, NodeState};
 pub use quota_entity::{Quota, QuotaEntity};
 pub use quotas::{CLIENT_ID_BYTES_MAX, QUOTAS_MAX};
 pub use replicas::{Replica, Replicas};
 pub use settings::{DocumentFormat, DocumentSettings, TopicSettings};
-pub use shard_map::{Keys, ShardMap, ShardRange};
+pub use shard_map::{Boundary, Handover, HandoverFailure, HandoverOutcome, Keys, Shard, ShardMap};
 pub use users::CREDENTIALS_MAX;
 pub use version::{ClusterVersion, Release};
 
@@ -84,7 +86,7 @@ use regions::Regions;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
-    sync::{Arc, LazyLock},
+    sync::Arc,
 };
 
 /// The internal topic that holds the catalog.
@@ -138,7 +140,8 @@ pub struct Topic {
     pub topic_id: u64,
     /// Whether the system manages the topic. Clients can only read internal topics.
     pub internal: bool,
-    /// Partitions by number. At least one.
+    /// Partitions by number; at least one. A collection has those of [`ShardMap::all`], and clients
+    /// see only the [first ones](Topic::public_partitions).
     pub partitions: Vec<Partition>,
     /// Settings.
     pub settings: TopicSettings,
@@ -182,45 +185,46 @@ pub struct Collection {
     pub uuid: [u8; 16],
     /// Its options, as a BSON document; empty for none.
     pub options: Bytes,
-    /// How its documents are distributed; `None` if it is not sharded.
+    /// Its shard key, if it has one.
     pub sharding: Option<Sharding>,
+    /// Which shard owns which keys.
+    pub shards: Arc<ShardMap>,
 }
 
 impl Collection {
-    /// The number of its shards, which are the partitions of its topic.
+    /// Returns a collection with one shard for each partition.
     #[must_use]
-    pub fn shard_count(&self) -> u32 {
-        self.sharding.as_ref().map_or(1, Sharding::shards)
+    pub fn new(
+        namespace: Namespace,
+        uuid: [u8; 16],
+        options: Bytes,
+        sharding: Option<Sharding>,
+    ) -> Self {
+        let shards = ShardMap::even(sharding.as_ref().map_or(1, |it| it.partitions));
+        Self { namespace, uuid, options, sharding, shards }
     }
 
-    /// Returns which shard owns which keys.
+    /// The number of its topic's partitions.
     #[must_use]
-    pub fn shard_map(&self) -> &ShardMap {
-        static WHOLE: LazyLock<ShardMap> = LazyLock::new(|| ShardMap::even(1));
-        self.sharding.as_ref().map_or(&WHOLE, |sharding| &sharding.map)
+    pub fn partitions(&self) -> u32 {
+        self.sharding.as_ref().map_or(1, |it| it.partitions)
     }
 }
 
-/// The distribution of a sharded collection. It is fixed for the life of the topic.
+/// The shard key of a collection. It is fixed for the life of the topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sharding {
-    /// The pattern of the shard key, as a BSON document.
+    /// The pattern, as a BSON document.
     pub key: Bytes,
-    /// Which shard owns which keys.
-    pub map: ShardMap,
+    /// The number of the topic's partitions, which divide the hashes evenly; at least 1.
+    pub partitions: u32,
 }
 
 impl Sharding {
-    /// Divides the keys evenly; `None` unless there are 1 to [`SHARDS_MAX`] shards.
+    /// Returns `None` unless there are 1 to [`SHARDS_MAX`] partitions.
     #[must_use]
-    pub fn even(key: Bytes, shards: u32) -> Option<Self> {
-        (1..=SHARDS_MAX).contains(&shards).then(|| Self { key, map: ShardMap::even(shards) })
-    }
-
-    /// The number of shards; at least 1.
-    #[must_use]
-    pub fn shards(&self) -> u32 {
-        self.map.ranges().len() as u32
+    pub fn even(key: Bytes, partitions: u32) -> Option<Self> {
+        (1..=SHARDS_MAX).contains(&partitions).then_some(Self { key, partitions })
     }
 }
 
@@ -416,11 +420,18 @@ impl Catalog {
         self.topics.values().map(Arc::as_ref)
     }
 
-    /// Topic and partition number of a group.
+    /// The topic of a group, and its index in [`Topic::partitions`].
     #[must_use]
     pub fn partition_of(&self, group: GroupId) -> Option<(&Topic, u32)> {
         let (topic, partition) = self.groups.get(&group)?;
         Some((topic, *partition))
+    }
+
+    /// Returns the shard that has a group, and its collection's topic.
+    #[must_use]
+    pub fn shard_of(&self, group: GroupId) -> Option<(&Topic, &Shard)> {
+        let (topic, index) = self.partition_of(group)?;
+        Some((topic, topic.shards()?.all().get(index as usize)?))
     }
 
     /// Returns the number of partitions across all topics.
@@ -486,14 +497,14 @@ impl Catalog {
         }
         topic.provisional = false;
         topic.settings = topic.settings.with(pairs(&request.settings))?;
-        let have = topic.partitions.len() as u32;
+        let have = topic.public_partitions().len() as u32;
         let mut ids = self.ids;
         let (mut added, moved): (Vec<_>, Vec<_>) =
             request.placements.iter().cloned().partition(|p| p.partition >= have);
         if request.partitions != 0 && request.partitions != have {
             if request.partitions < have || topic.collection.is_some() {
                 let why = match topic.collection {
-                    Some(_) => "it is a collection, which has one partition per shard".into(),
+                    Some(_) => "it is a collection, whose partitions are fixed".into(),
                     None => format!("it has {have}, and the partition count cannot be reduced"),
                 };
                 return Err(CatalogError::BadPartitions {
@@ -529,6 +540,13 @@ impl Catalog {
         }
         topic.has_chosen_replication |= request.replication != 0 || !moved.is_empty();
         for placement in moved.iter().chain(&added) {
+            if placement.partition as usize >= topic.public_partitions().len() {
+                return Err(cluster::bad_placement(
+                    &topic,
+                    placement,
+                    "there is no such partition",
+                ));
+            }
             self.reassign(&mut ids, &mut topic, placement)?;
         }
         if self.topic(&topic.name) == Some(&topic) {
@@ -838,12 +856,9 @@ impl Catalog {
             return Err("two partitions share a group".into());
         }
         let renamed = self.former_name(&topic).and_then(|former| self.remove_topic(&former));
-        for (number, p) in topic.partitions.iter().enumerate() {
-            match self.groups.get(&p.group) {
-                Some((other, n)) if other.name != name || *n as usize != number => {
-                    return Err(format!("group {} belongs to {}-{n}", p.group, other.name));
-                }
-                _ => {}
+        for p in &topic.partitions {
+            if let Some((other, n)) = self.groups.get(&p.group).filter(|(it, _)| it.name != name) {
+                return Err(format!("group {} belongs to {}-{n}", p.group, other.name));
             }
         }
         if let Some(other) = self.topic_by_id(topic.topic_id).filter(|other| other.name != name) {
@@ -859,9 +874,11 @@ impl Catalog {
             effects.push(Effect::Drop(p.log_dir, p.group));
         }
         let old = renamed.or(old);
-        for (number, p) in topic.partitions.iter().enumerate() {
+        let former = old.iter().flat_map(|t| &t.partitions);
+        let former = BTreeMap::from_iter(former.map(|p| (p.group, p)));
+        for p in &topic.partitions {
             let changed = old.as_ref().is_none_or(|t| t.settings != topic.settings);
-            let before = old.as_ref().and_then(|t| t.partitions.get(number));
+            let before = former.get(&p.group);
             let known = before.is_some_and(|b| (b.group, b.log_dir) == (p.group, p.log_dir));
             if !known || before.is_none_or(|before| before.replicas != p.replicas) {
                 effects.push(Effect::Create(p.log_dir, p.group, topic.settings.clone()));

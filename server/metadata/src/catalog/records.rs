@@ -50,6 +50,8 @@
 //! - `"reopened":9` is the generation of a collection that was closed, and has kept its name.
 //! - A sharded collection also has `"shard_key":"00ff"`, and `"v":3`: a node that ignored the key
 //!   would use only the first shard.
+//! - After its first handover a collection has `"v":4` and `"shards"`, a [`ShardMap`]. It has one
+//!   entry for each of `partitions`.
 //! - `"provisional":true` marks an empty topic that a collection may replace. It also has `"v":2`:
 //!   a node that ignored the flag would acknowledge records that the replacement deletes.
 //! - `restored_by` is the id of the restore that created the topic, until that is finished.
@@ -66,7 +68,12 @@
 use super::{
     Account, Backup, CatalogError, ClusterVersion, Collection, Departure, FOUNDER, Fate, Ids,
     LogDirId, META, Namespace, Node, Partition, Quota, QuotaEntity, Renamed, Replica, Replicas,
-    Restore, Sharding, Topic, TopicSettings, regions::Regions,
+    Restore, Sharding, Topic, TopicSettings,
+    regions::Regions,
+    shard_map::{
+        ShardMap,
+        as_hex::{hex, of_hex},
+    },
 };
 use crate::{
     keyed::{BadRecord, Record},
@@ -85,6 +92,8 @@ const VERSION: u32 = 1;
 const COLLECTION_VERSION: u32 = 2;
 /// Version of a topic's record if the topic is a sharded collection.
 const SHARDED_VERSION: u32 = 3;
+/// Version of a topic's record if it lists the shards of a collection.
+const HANDOVER_VERSION: u32 = 4;
 
 /// A decoded `__meta` record.
 #[derive(Debug)]
@@ -198,6 +207,8 @@ struct CollectionValue {
     options: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     shard_key: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    shards: Option<ShardMap>,
 }
 
 fn is_none(number: &u64) -> bool {
@@ -288,8 +299,10 @@ struct VersionOnly {
 }
 
 pub(super) fn topic(topic: &Topic, version: ClusterVersion) -> Record {
+    let shards = topic.shards().filter(|it| it.has_handovers() || !it.outcomes().is_empty());
     let value = TopicValue {
         v: match &topic.collection {
+            _ if shards.is_some() => HANDOVER_VERSION,
             Some(collection) if collection.sharding.is_some() => SHARDED_VERSION,
             None if !topic.provisional => VERSION,
             _ => COLLECTION_VERSION,
@@ -314,6 +327,7 @@ pub(super) fn topic(topic: &Topic, version: ClusterVersion) -> Record {
             uuid: hex(&collection.uuid),
             options: hex(&collection.options),
             shard_key: collection.sharding.as_ref().map(|sharding| hex(&sharding.key)),
+            shards: shards.cloned(),
         }),
         renamed: topic.renamed.as_ref().map(renamed_value),
         reopened: topic.reopened,
@@ -443,18 +457,6 @@ fn read_acl(key: &str) -> Option<Acl> {
         permission: Permission::of_name(&permission)?,
     };
     acl.checked().ok()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn of_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    text.as_bytes()
-        .chunks(2)
-        .map(|pair| Some((digit(&pair[0])? * 16 + digit(pair.get(1)?)?) as u8))
-        .collect()
 }
 
 fn read_user(mechanism: Mechanism, value: &UserValue) -> Result<Credential, String> {
@@ -620,12 +622,10 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
 
 fn parse_topic(key: &[u8], name: &str, value: &[u8]) -> Result<Topic, BadRecord> {
     let bad = |why: &str| BadRecord::new(META, key, why);
-    let value: TopicValue = parse_up_to(SHARDED_VERSION, key, value)?;
+    let value: TopicValue = parse_up_to(HANDOVER_VERSION, key, value)?;
     let collection = match (value.v, &value.collection, value.provisional) {
         (VERSION, None, false) | (COLLECTION_VERSION, None, true) => None,
-        (COLLECTION_VERSION | SHARDED_VERSION, Some(stored), false)
-            if stored.shard_key.is_some() == (value.v == SHARDED_VERSION) =>
-        {
+        (version, Some(stored), false) if version == stored.version() => {
             let collection = read_collection(name, stored, value.partitions.len() as u32);
             Some(collection.ok_or_else(|| bad("invalid collection"))?)
         }
@@ -634,9 +634,24 @@ fn parse_topic(key: &[u8], name: &str, value: &[u8]) -> Result<Topic, BadRecord>
     read_topic(name, &value, collection).map_err(|e| bad(&e.to_string()))
 }
 
-fn read_collection(topic: &str, value: &CollectionValue, shards: u32) -> Option<Collection> {
+impl CollectionValue {
+    fn version(&self) -> u32 {
+        match self {
+            Self { shards: Some(_), .. } => HANDOVER_VERSION,
+            Self { shard_key: Some(_), .. } => SHARDED_VERSION,
+            _ => COLLECTION_VERSION,
+        }
+    }
+}
+
+fn read_collection(topic: &str, value: &CollectionValue, groups: u32) -> Option<Collection> {
+    let shards = match &value.shards {
+        Some(listed) => listed.clone().indexed()?.into(),
+        None => ShardMap::even(if value.shard_key.is_some() { groups } else { 1 }),
+    };
+    let partitions = shards.all().iter().filter(|shard| shard.is_partition()).count() as u32;
     let sharding = match &value.shard_key {
-        Some(key) => Some(Sharding::even(of_hex(key)?.into(), shards)?),
+        Some(key) => Some(Sharding::even(of_hex(key)?.into(), partitions)?),
         None => None,
     };
     Some(Collection {
@@ -644,6 +659,7 @@ fn read_collection(topic: &str, value: &CollectionValue, shards: u32) -> Option<
         uuid: of_hex(&value.uuid)?.try_into().ok()?,
         options: of_hex(&value.options)?.into(),
         sharding,
+        shards: Some(shards).filter(|it| it.all().len() == groups as usize)?,
     })
 }
 

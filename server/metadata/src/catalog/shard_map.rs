@@ -1,97 +1,344 @@
-//! The shard map of a collection: which shard owns which keys.
+//! The shard map of a collection: which shard owns which keys during which commit times.
 //!
-//! The key of a document is the hash of its shard key. The one shard of an unsharded collection owns
-//! all keys. A request names the *epoch* of the range that its sender has found, and a shard refuses
-//! any other, as a region does in TiKV.
+//! The *key* of a document is the encoding of its `_id` or, if the collection has a shard key, the
+//! hash of that as eight big-endian bytes. The keys of a shard never change: a *handover* gives them
+//! to new shards, and numbers are never reused.
+//!
+//! ```text
+//!   filling --(handover commits)--> serving --(next handover)--> sealed --(history ends)--> retired
+//! ```
+//!
+//! A collection begins with one shard for each partition of its topic. That shard stays in the map
+//! for ever, because its log then holds the order of the partition's later shards.
 
-/// A range of keys, with both ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::sync::{Arc, LazyLock};
+
+/// The outcomes of handovers that a map remembers.
+const OUTCOMES_MAX: usize = 8;
+
+/// A range of keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keys {
-    /// The lowest key.
-    pub first: u64,
-    /// The highest key.
-    pub last: u64,
+    /// The inclusive lower bound.
+    #[serde(with = "as_hex")]
+    pub start: Bytes,
+    /// The exclusive upper bound.
+    #[serde(with = "as_hex")]
+    pub end: Bytes,
 }
 
 impl Keys {
     /// Every key.
-    pub const ALL: Self = Self { first: 0, last: u64::MAX };
+    pub const ALL: Self = Self { start: Bytes::new(), end: Bytes::from_static(&[0xff; 9]) };
+
+    /// Whether `key` is in the range.
+    #[must_use]
+    pub fn contains(&self, key: &[u8]) -> bool {
+        *self.start <= *key && *key < *self.end
+    }
+
+    /// Whether the range has a key from `start` to before `end`.
+    #[must_use]
+    pub fn overlaps(&self, start: &[u8], end: &[u8]) -> bool {
+        *self.start < *end && *start < *self.end
+    }
+
+    /// Returns the keys that are in both ranges.
+    #[must_use]
+    pub fn within(&self, other: &Self) -> Self {
+        let (start, end) = ((&self.start).max(&other.start), (&self.end).min(&other.end));
+        Self { start: start.clone(), end: end.clone() }
+    }
 }
 
-/// The keys of one shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShardRange {
-    /// The number of the shard.
+/// Where a handover divides the log of a shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Boundary {
+    /// The commit time of the handover.
+    pub time: u64,
+    /// The end of the log at that time.
+    pub offset: u64,
+}
+
+/// One shard of a collection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shard {
+    /// Its number, which is unique within the collection.
     pub number: u32,
+    /// The partition of the topic in which consumers receive its changes.
+    pub partition: u32,
     /// What it owns.
     pub keys: Keys,
-    /// Increases whenever any of these keys get another range.
-    pub epoch: u64,
-    /// The number of the shard that had these keys before any split. The ids of retryable
-    /// statements depend on it, so it must not change.
-    pub origin: u32,
+    /// Its lowest `_id`, as the BSON document `{_id: ...}`; empty if its keys do not begin at one.
+    #[serde(with = "as_hex")]
+    pub min: Bytes,
+    /// Whether it is the target of a handover that is not decided.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_filling: bool,
+    /// The handover that gave it its keys. Its records before that are copies.
+    pub birth: Boundary,
+    /// The handover that took its keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seal: Option<Boundary>,
 }
 
-/// The ranges of a collection's shards. They are ascending, and cover each key once.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ShardMap(Vec<ShardRange>);
+impl Shard {
+    /// Whether it owns its keys now.
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
+        !self.is_filling && self.seal.is_none()
+    }
+
+    /// Whether its log is that of a partition of the topic.
+    #[must_use]
+    pub fn is_partition(&self) -> bool {
+        self.number == self.partition
+    }
+
+    fn serves_at(&self, time: u64) -> bool {
+        !self.is_filling && self.birth.time <= time && self.seal.is_none_or(|it| time < it.time)
+    }
+}
+
+/// A handover that is not decided. Its targets are the shards that are filling.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Handover {
+    /// A random id.
+    pub id: u64,
+    /// The numbers of the shards that hand their keys over, in the order of these.
+    pub sources: Vec<u32>,
+    /// The random id of the task that carries it out; 0 until one has claimed it.
+    pub runner: u64,
+}
+
+/// How a handover has ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HandoverOutcome {
+    /// Its id.
+    pub id: u64,
+    /// Its sources.
+    pub sources: Vec<u32>,
+    /// Its targets.
+    pub targets: Vec<u32>,
+    /// Why it was undone, if it was.
+    pub failure: Option<HandoverFailure>,
+}
+
+/// Why a handover was undone.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HandoverFailure {
+    /// The reason, for people.
+    pub why: String,
+    /// Whether another attempt may succeed at once.
+    pub is_transient: bool,
+}
+
+/// The shards of a collection.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardMap {
+    /// By ascending number. The placement of each is that of its index in [`super::Topic::partitions`].
+    pub(super) all: Vec<Shard>,
+    /// The indexes of the shards that serve, in the order of their keys. They cover each key once.
+    #[serde(skip)]
+    serving: Vec<usize>,
+    pub(super) next_number: u32,
+    pub(super) changed_at: u64,
+    pub(super) retired_until: u64,
+    pub(super) handover: Option<Handover>,
+    outcomes: Vec<HandoverOutcome>,
+}
 
 impl ShardMap {
-    /// Divides the keys evenly among at least one shard: `key * shards / 2^64` is the number of the
-    /// owner. Stored documents were placed by this formula, so it must not change.
+    /// Divides the hashes evenly among at least one shard: `hash * shards / 2^64` is the number of
+    /// the owner. Stored documents were placed by this formula, so it must not change.
     #[must_use]
-    pub fn even(shards: u32) -> Self {
-        let shards = shards.max(1);
-        let start = |number: u32| (u128::from(number) << 64).div_ceil(shards.into());
-        let range = |number| {
-            let keys = Keys { first: start(number) as u64, last: (start(number + 1) - 1) as u64 };
-            ShardRange { number, keys, epoch: 0, origin: number }
+    pub fn even(shards: u32) -> Arc<Self> {
+        static WHOLE: LazyLock<Arc<ShardMap>> = LazyLock::new(|| ShardMap::of_hashes(1).into());
+        if shards <= 1 { Arc::clone(&WHOLE) } else { Self::of_hashes(shards).into() }
+    }
+
+    fn of_hashes(shards: u32) -> Self {
+        let start = |number: u32| match number {
+            0 => Keys::ALL.start,
+            _ if number == shards => Keys::ALL.end,
+            _ => {
+                let hash = (u128::from(number) << 64).div_ceil(shards.into()) as u64;
+                Bytes::copy_from_slice(&hash.to_be_bytes())
+            }
         };
-        Self((0..shards).map(range).collect())
+        let shard = |number| Shard {
+            number,
+            partition: number,
+            keys: Keys { start: start(number), end: start(number + 1) },
+            min: Bytes::new(),
+            is_filling: false,
+            birth: Boundary::default(),
+            seal: None,
+        };
+        let (all, serving) = ((0..shards).map(shard).collect(), (0..shards as usize).collect());
+        Self { all, serving, next_number: shards, ..Self::default() }
     }
 
-    /// Returns all ranges. There is at least one.
+    /// Completes a map that was read or edited. Returns `None` unless it is consistent.
+    pub(super) fn indexed(self) -> Option<Self> {
+        let map = self.serving_at(u64::MAX);
+        let covered = map.serving().try_fold(&[][..], |end, Shard { keys, .. }| {
+            (keys.start == end && keys.start < keys.end).then_some(&keys.end[..])
+        });
+        let is_numbered = map.all.is_sorted_by(|a, b| a.number < b.number)
+            && map.all.last().is_some_and(|last| last.number < map.next_number);
+        (is_numbered && covered.is_some_and(|end| end == Keys::ALL.end)).then_some(map)
+    }
+
+    fn serving_at(mut self, time: u64) -> Self {
+        self.serving = (0..self.all.len()).filter(|at| self.all[*at].serves_at(time)).collect();
+        self.serving.sort_by_key(|at| &self.all[*at].keys.start);
+        self
+    }
+
+    /// Returns the map in which those shards serve that did so at a commit time; `None` if some of
+    /// them are retired.
     #[must_use]
-    pub fn ranges(&self) -> &[ShardRange] {
-        &self.0
+    pub fn at(self: &Arc<Self>, time: u64) -> Option<Arc<Self>> {
+        if time >= self.changed_at {
+            return Some(Arc::clone(self));
+        }
+        (time >= self.retired_until).then(|| Self::clone(self).serving_at(time).into())
     }
 
-    /// Returns the range that has a key.
+    /// Returns all shards, by ascending number.
     #[must_use]
-    pub fn owner_of(&self, key: u64) -> ShardRange {
-        self.0[self.index_of(key)]
+    pub fn all(&self) -> &[Shard] {
+        &self.all
     }
 
-    /// Returns the ranges that have any of these keys.
+    /// Returns the index of a shard in [`Self::all`].
     #[must_use]
-    pub fn owners_of(&self, keys: Keys) -> &[ShardRange] {
-        self.0.get(self.index_of(keys.first)..=self.index_of(keys.last)).unwrap_or_default()
+    pub fn index_of(&self, number: u32) -> Option<usize> {
+        self.all.binary_search_by_key(&number, |shard| shard.number).ok()
     }
 
-    /// Whether a shard serves the requests of this epoch.
+    /// Returns a shard, unless it is retired and has left the map, or does not exist yet.
     #[must_use]
-    pub fn is_current(&self, number: u32, epoch: u64) -> bool {
-        let is_it = |range: &ShardRange| (range.number, range.epoch) == (number, epoch);
-        // Without splits, the number of a shard is its index.
-        self.0.get(number as usize).is_some_and(is_it) || self.0.iter().any(is_it)
+    pub fn get(&self, number: u32) -> Option<&Shard> {
+        Some(&self.all[self.index_of(number)?])
     }
 
-    /// Gives the keys below `key` in its range to the first of two shards, and the others to the
-    /// second. Returns `None` if a range already begins there.
+    /// Returns the shards that serve, in the order of their keys. There is at least one.
+    pub fn serving(&self) -> impl ExactSizeIterator<Item = &Shard> {
+        self.serving.iter().map(|at| &self.all[*at])
+    }
+
+    /// Returns the shard that serves a key.
     #[must_use]
-    pub fn split(&self, key: u64, [lower, upper]: [u32; 2]) -> Option<Self> {
-        let (index, mut ranges) = (self.index_of(key), self.0.clone());
-        let ShardRange { keys, epoch, origin, .. } = ranges[index];
-        let last = key.checked_sub(1).filter(|last| *last >= keys.first)?;
-        let parts = [(lower, Keys { last, ..keys }), (upper, Keys { first: key, ..keys })];
-        let parts =
-            parts.map(|(number, keys)| ShardRange { number, keys, epoch: epoch + 1, origin });
-        ranges.splice(index..=index, parts);
-        Some(Self(ranges))
+    pub fn owner_of(&self, key: &[u8]) -> &Shard {
+        let after = self.serving.partition_point(|at| *self.all[*at].keys.start <= *key);
+        &self.all[self.serving[after - 1]]
     }
 
-    fn index_of(&self, key: u64) -> usize {
-        self.0.partition_point(|range| range.keys.last < key)
+    /// Returns the shards that serve any key from `start` to before `end`, in order.
+    pub fn owners_of<'a>(
+        &'a self,
+        start: &[u8],
+        end: &[u8],
+    ) -> impl Iterator<Item = &'a Shard> + use<'a> {
+        let first = self.serving.partition_point(|at| *self.all[*at].keys.end <= *start);
+        let after = self.serving.partition_point(|at| *self.all[*at].keys.start < *end);
+        self.serving.get(first..after).unwrap_or_default().iter().map(|at| &self.all[*at])
+    }
+
+    /// Returns the shards that were sealed after a commit time and are not retired, the oldest first.
+    #[must_use]
+    pub fn sealed_after(&self, time: u64) -> Vec<&Shard> {
+        let since = time.max(self.retired_until);
+        let mut sealed =
+            Vec::from_iter(self.all.iter().filter(|it| it.seal.is_some_and(|it| it.time > since)));
+        sealed.sort_by_key(|shard| shard.seal.map(|seal| seal.time));
+        sealed
+    }
+
+    /// Whether a shard of this map has lost its documents.
+    #[must_use]
+    pub fn is_retired(&self, shard: &Shard) -> bool {
+        shard.seal.is_some_and(|seal| seal.time <= self.retired_until)
+    }
+
+    /// The number that the next shard gets.
+    #[must_use]
+    pub fn next_number(&self) -> u32 {
+        self.next_number
+    }
+
+    /// The commit time of the last handover; 0 if there was none.
+    #[must_use]
+    pub fn changed_at(&self) -> u64 {
+        self.changed_at
+    }
+
+    /// The commit time of the last handover whose sources are retired; 0 if there is none.
+    #[must_use]
+    pub fn retired_until(&self) -> u64 {
+        self.retired_until
+    }
+
+    /// The handover that is under way.
+    #[must_use]
+    pub fn handover(&self) -> Option<&Handover> {
+        self.handover.as_ref()
+    }
+
+    /// Whether a handover has committed, or is under way.
+    #[must_use]
+    pub fn has_handovers(&self) -> bool {
+        self.changed_at > 0 || self.handover.is_some()
+    }
+
+    /// How the last handovers have ended, the oldest first.
+    #[must_use]
+    pub fn outcomes(&self) -> &[HandoverOutcome] {
+        &self.outcomes
+    }
+
+    /// Ends the handover that is under way. The caller then updates its shards.
+    pub(super) fn end_handover(&mut self, failure: Option<HandoverFailure>) {
+        let Some(Handover { id, sources, .. }) = self.handover.take() else { return };
+        let targets = self.all.iter().filter(|it| it.is_filling).map(|it| it.number).collect();
+        self.outcomes.push(HandoverOutcome { id, sources, targets, failure });
+        self.outcomes.drain(..self.outcomes.len().saturating_sub(OUTCOMES_MAX));
+    }
+}
+
+/// Stores bytes as hexadecimal digits.
+pub(super) mod as_hex {
+    use bytes::Bytes;
+    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+
+    pub(in crate::catalog) fn hex(bytes: &[u8]) -> String {
+        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    pub(in crate::catalog) fn of_hex(text: &str) -> Option<Vec<u8>> {
+        let digit = |byte: &u8| char::from(*byte).to_digit(16);
+        text.as_bytes()
+            .chunks(2)
+            .map(|pair| Some((digit(&pair[0])? * 16 + digit(pair.get(1)?)?) as u8))
+            .collect()
+    }
+
+    pub(in crate::catalog) fn serialize<S: Serializer>(
+        bytes: &Bytes,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&hex(bytes))
+    }
+
+    pub(in crate::catalog) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Bytes, D::Error> {
+        let bytes = of_hex(&String::deserialize(from)?);
+        bytes.map(Bytes::from).ok_or_else(|| D::Error::custom("invalid hexadecimal string"))
     }
 }
 
@@ -100,25 +347,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn even_map_places_the_keys_at_its_borders_by_the_formula() {
-        for shards in [1, 2, 3, 7, 64, 1000] {
+    fn even_map_places_hashes_by_its_formula() {
+        for shards in [1, 2, 3, 7, 1024] {
             let map = ShardMap::even(shards);
-            for key in map.ranges().iter().flat_map(|it| [it.keys.first, it.keys.last]) {
-                let expected = (u128::from(key) * u128::from(shards)) >> 64;
-                assert_eq!(u128::from(map.owner_of(key).number), expected);
+            let borders = map.serving().filter_map(|it| it.keys.start.first_chunk().copied());
+            let near = borders.map(u64::from_be_bytes).flat_map(|hash| [hash - 1, hash]);
+            for hash in near.chain([0, u64::MAX]) {
+                let expected = (u128::from(hash) * u128::from(shards)) >> 64;
+                assert_eq!(u128::from(map.owner_of(&hash.to_be_bytes()).number), expected);
             }
-            let follows = |pair: &[ShardRange]| pair[0].keys.last + 1 == pair[1].keys.first;
-            assert!(map.ranges().windows(2).all(follows));
+            assert_eq!(ShardMap::clone(&map).indexed().as_ref(), Some(&*map));
         }
     }
 
     #[test]
-    fn split_ends_the_epoch_of_one_range() {
-        let old = ShardMap::even(2);
-        let new = old.split(10, [0, 2]).expect("it is within a range");
-        let parts = new.owners_of(old.ranges()[0].keys).iter().map(|it| (it.number, it.keys.first));
-        assert_eq!(Vec::from_iter(parts), [(0, 0), (2, 10)]);
-        assert!(!new.is_current(0, 0) && new.is_current(0, 1) && new.is_current(1, 0));
-        assert_eq!((new.split(0, [3, 4]), new.split(10, [3, 4])), (None, None));
+    fn map_with_unowned_keys_is_refused() {
+        let mut map = ShardMap::clone(&ShardMap::even(3));
+        map.all.remove(1);
+        assert_eq!(map.indexed(), None);
     }
 }

@@ -25,6 +25,8 @@ impl ClusterVersion {
     pub const BACKUPS: Self = Self(3);
     /// Shards merge sorted scans of indexes.
     pub const MERGED_SCANS: Self = Self(3);
+    /// Shards hand their keys over to others.
+    pub const HANDOVERS: Self = Self(3);
 }
 
 impl fmt::Display for ClusterVersion {

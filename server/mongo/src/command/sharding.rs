@@ -4,8 +4,8 @@ use crate::{
     Request, ensure,
     fields::{Flag, Uuid, read_fields, refuse},
 };
-use millpond_bson::{Document, DocumentRef};
-use millpond_query::{Code, Collator, Result};
+use millpond_bson::{ArrayRef, Document, DocumentRef, ValueRef};
+use millpond_query::{Code, Collator, Error, Result};
 
 /// Parses `enableSharding`, and returns the database.
 pub fn enable_sharding(request: &Request) -> Result<&str> {
@@ -44,4 +44,99 @@ pub fn shard_collection(request: &Request) -> Result<ShardCollection<'_>> {
     ensure!(is_simple, Code::BAD_VALUE, "the collation of a shard key must be simple");
     let (namespace, shards) = (request.collection()?, shards.filter(|count| *count > 0));
     Ok(ShardCollection { namespace, key: key.detach(), shards })
+}
+
+/// A shard of a collection, which MongoDB calls a chunk.
+#[derive(Debug)]
+pub enum Chunk {
+    /// The one with this number, which `listChunks` shows. MongoDB has no such field.
+    Number(u32),
+    /// The one that owns the key of this document.
+    Owner(Document),
+}
+
+fn chunk(number: Option<u64>, owner: Option<Document>) -> Result<Chunk> {
+    match (number.map(u32::try_from), owner) {
+        (Some(Ok(number)), None) => Ok(Chunk::Number(number)),
+        (None, Some(owner)) => Ok(Chunk::Owner(owner.detach())),
+        _ => Err(Error::bad_value("the command needs either a key of the chunk or its number")),
+    }
+}
+
+/// Parses `split`. Returns the namespace, the chunk, and the document at which its upper part begins.
+pub fn split(request: &Request) -> Result<(&str, Chunk, Option<Document>)> {
+    read_fields!(request.arguments(), {
+        "find" => find: Option<Document>,
+        "middle" => middle: Option<Document>,
+        "chunk" => number: Option<u64>,
+    });
+    ensure!(find.is_none() || middle.is_none(), Code::BAD_VALUE, "'find' excludes 'middle'");
+    Ok((request.collection()?, chunk(number, find.or_else(|| middle.clone()))?, middle))
+}
+
+/// Neighbouring chunks.
+#[derive(Debug)]
+pub enum Chunks {
+    /// Those from a lower to an upper bound.
+    Between([Document; 2]),
+    /// Those from one number to another, in the order of their keys.
+    Numbers([u32; 2]),
+}
+
+/// Parses `mergeChunks`. Returns the namespace and the chunks.
+pub fn merge_chunks(request: &Request) -> Result<(&str, Chunks)> {
+    read_fields!(request.arguments(), {
+        "bounds" => bounds: Option<ArrayRef<'_>>,
+        "chunks" => numbers: Option<ArrayRef<'_>>,
+    });
+    fn pair<T>(all: ArrayRef<'_>, read: impl Fn(ValueRef<'_>) -> Option<T>) -> Option<[T; 2]> {
+        all.iter().take(3).map(read).collect::<Option<Vec<_>>>()?.try_into().ok()
+    }
+    let chunks = match (bounds, numbers) {
+        (Some(all), None) => {
+            pair(all, |it| Some(it.as_document()?.to_document())).map(Chunks::Between)
+        }
+        (None, Some(all)) => pair(all, |it| u32::try_from(it.as_i64()?).ok()).map(Chunks::Numbers),
+        _ => None,
+    };
+    let invalid =
+        || Error::bad_value("mergeChunks needs either two 'bounds' or two numbers of 'chunks'");
+    Ok((request.collection()?, chunks.ok_or_else(invalid)?))
+}
+
+/// A request to move a chunk.
+#[derive(Debug)]
+pub struct MoveChunk<'a> {
+    /// The namespace of the collection.
+    pub namespace: &'a str,
+    /// The chunk.
+    pub chunk: Chunk,
+    /// The node that is to lead it.
+    pub node: Option<u64>,
+    /// The core that is to own it. MongoDB has no such field.
+    pub core: Option<u16>,
+}
+
+/// Parses `moveChunk`.
+pub fn move_chunk(request: &Request) -> Result<MoveChunk<'_>> {
+    read_fields!(request.arguments(), {
+        "find" => find: Option<Document>,
+        "chunk" => number: Option<u64>,
+        "to" => to: Option<&str>,
+        "core" => core: Option<u64>,
+    });
+    ensure!(to.is_some() || core.is_some(), Code::BAD_VALUE, "moveChunk needs 'to' or 'core'");
+    let unknown = || Error::bad_value("'to' must be a name from listShards, such as node2");
+    let node =
+        to.map(|name| name.strip_prefix("node").and_then(|id| id.parse().ok()).ok_or_else(unknown));
+    let core =
+        core.map(|it| u16::try_from(it).map_err(|_| Error::bad_value("there is no such core")));
+    let (node, core) = (node.transpose()?, core.transpose()?);
+    Ok(MoveChunk { namespace: request.collection()?, chunk: chunk(number, find)?, node, core })
+}
+
+/// Parses `listChunks`, and returns the namespace.
+pub fn list_chunks(request: &Request) -> Result<&str> {
+    super::diagnostic::no_arguments(request)?;
+    request.collection()
 }

@@ -11,16 +11,22 @@ use std::{
     collections::BTreeSet,
     rc::Rc,
 };
+use tokio::sync::Notify;
 
 /// The catalog as far as this core has applied it. Only committed metadata changes it.
 pub struct LocalCatalog {
     catalog: Rc<RefCell<Catalog>>,
     version: Cell<u64>,
+    changes: Rc<Notify>,
 }
 
 impl LocalCatalog {
     pub(super) fn new() -> Self {
-        Self { catalog: Rc::new(RefCell::new(Catalog::new())), version: Cell::new(0) }
+        Self {
+            catalog: Rc::new(RefCell::new(Catalog::new())),
+            version: Cell::new(0),
+            changes: Rc::default(),
+        }
     }
 
     /// Borrows the catalog. The borrow must not be held across an await.
@@ -45,11 +51,17 @@ impl LocalCatalog {
         self.version.get()
     }
 
+    /// Returns what wakes its waiters whenever this copy changes.
+    pub fn changes(&self) -> Rc<Notify> {
+        Rc::clone(&self.changes)
+    }
+
     /// Applies committed records and returns their effects on logs, quotas and peers.
     pub(crate) fn apply(&self, records: &[Record]) -> Result<Vec<Effect>, BadRecord> {
         let mut catalog = self.catalog.borrow_mut();
         let mut effects = Vec::new();
         self.version.update(|version| version + 1);
+        self.changes.notify_waiters();
         for record in records {
             effects.extend(catalog.apply(&record.key, record.value.as_deref())?);
         }
@@ -65,6 +77,7 @@ impl LocalCatalog {
     pub(crate) fn replace(&self, catalog: Catalog) {
         self.catalog.replace(catalog);
         self.version.update(|version| version + 1);
+        self.changes.notify_waiters();
     }
 
     pub(crate) fn node_state(&self, node: u64) -> Option<NodeState> {

@@ -47,6 +47,15 @@ pub struct Route {
     pub accepts: ProduceRules,
     /// Routing entries, indexed by partition number.
     pub partitions: Vec<PartitionRoute>,
+    /// Those of the further shards of a collection, which clients do not see.
+    shards: Vec<PartitionRoute>,
+}
+
+impl Route {
+    /// Returns the entries of all groups, in the order of [`Topic::partitions`].
+    pub(crate) fn groups(&self) -> impl Iterator<Item = &PartitionRoute> {
+        self.partitions.iter().chain(&self.shards)
+    }
 }
 
 /// Finds partitions by group and routes by topic name.
@@ -131,7 +140,7 @@ impl PartitionTable {
         let before = self.routes.borrow_mut().remove(name);
         let route = catalog.topic(name).map(|topic| self.route_to(catalog, topic, log_dirs, owner));
         let is_kept = |group| {
-            route.iter().flat_map(|r| &r.partitions).any(|p| p.group == group && p.here.is_some())
+            route.iter().flat_map(Route::groups).any(|p| p.group == group && p.here.is_some())
         };
         let is_renamed = |group| {
             catalog.partition_of(group).is_some_and(|(topic, number)| {
@@ -139,7 +148,7 @@ impl PartitionTable {
                 topic.name != name && hosting != Hosting::Elsewhere
             })
         };
-        for place in before.iter().flat_map(|before| &before.partitions) {
+        for place in before.iter().flat_map(|before| before.groups()) {
             if place.here.is_some() && !is_kept(place.group) && !is_renamed(place.group) {
                 self.remove(place.group);
             }
@@ -168,6 +177,10 @@ impl PartitionTable {
                 });
                 partition.set(&topic.settings);
                 partition.hold.set(catalog.hold_of(topic));
+                let shard = topic.shards().and_then(|map| map.all().get(number as usize));
+                partition
+                    .demand
+                    .set_ordered(shard.is_some_and(|it| it.is_partition() && it.seal.is_some()));
                 partition.regional.refresh(catalog, topic, number);
                 log.keep_tombstones(p.group, partition.regional.unreceived());
                 Rc::clone(partition)
@@ -181,7 +194,9 @@ impl PartitionTable {
                 lacks_replicas,
             }
         });
+        let mut partitions = Vec::from_iter(places);
         Route {
+            shards: partitions.split_off(topic.public_partitions().len()),
             internal: topic.internal,
             provisional: topic.provisional,
             collection: topic.collection.clone().zip(topic.settings.documents).map(
@@ -189,7 +204,7 @@ impl PartitionTable {
             ),
             stream: catalog.stream_of(topic).cloned(),
             accepts: (&topic.settings).into(),
-            partitions: places.collect(),
+            partitions,
         }
     }
 }

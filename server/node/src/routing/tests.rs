@@ -229,7 +229,7 @@ fn long_reads_leave_the_core() {
             timeout_ms: u32::MAX,
             cluster_time,
             membership: None,
-            epoch: None,
+            knows_seal: false,
         };
         let scanned = async { Ok(super::execute(Rc::clone(docs.core), shard, request).await?) };
         let page = off_core(docs, scanned).await;

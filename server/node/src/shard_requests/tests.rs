@@ -27,12 +27,7 @@ fn run<T: 'static>(sim: &Sim, test: impl AsyncFnOnce(Shard) -> T + 'static) -> T
         let core = core(rt).await.expect("the node starts");
         let namespace = Namespace::parse("shop.orders").expect("a valid name");
         if core.catalog.borrow().collection(&namespace).is_none() {
-            let new = Collection {
-                namespace,
-                uuid: [1; 16],
-                options: bytes::Bytes::new(),
-                sharding: None,
-            };
+            let new = Collection::new(namespace, [1; 16], bytes::Bytes::new(), None);
             core.change(Change::Collection(CollectionChange::Create(new))).await.expect("created");
         }
         let (_, group) = core.locate("shop.orders", 0).expect("the collection exists");
@@ -51,7 +46,7 @@ impl Shard {
             timeout_ms: 30_000,
             cluster_time: CommitTime(u64::MAX),
             membership: None,
-            epoch: None,
+            knows_seal: false,
         };
         self.core.execute_on_shard(self.group, request).await
     }

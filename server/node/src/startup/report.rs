@@ -104,10 +104,13 @@ async fn take_snapshot(core: &Rc<Core>) -> CoreSnapshot {
     for name in names {
         let Some(route) = core.route(&name) else { continue };
         let mut sum = TopicSnapshot { topic: name, ..TopicSnapshot::default() };
-        for state in route.partitions.iter().filter_map(|p| p.here.as_ref()?.state().ok()) {
+        for partition in route.groups().filter_map(|p| p.here.as_ref()) {
+            let Ok(state) = partition.state() else { continue };
             sum.partitions += 1;
             sum.bytes += state.bytes;
-            sum.end_offsets += state.high_watermark.0;
+            // Order records only repeat the offsets of other shards.
+            sum.end_offsets +=
+                if partition.demand.is_ordered() { 0 } else { state.high_watermark.0 };
         }
         snapshot.segment_bytes += sum.bytes;
         if sum.partitions > 0 && topics.len() < TOPICS_MAX {

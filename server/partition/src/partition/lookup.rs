@@ -71,6 +71,7 @@ impl Partition {
     ) -> Result<FoundOffset, NodeError> {
         self.confirm().await?;
         self.check_epoch(leader_epoch)?;
+        self.await_order().await?;
         let state = self.state()?;
         let current_epoch = self.term().map(epoch_of);
         let end = FoundOffset {

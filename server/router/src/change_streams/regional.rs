@@ -106,7 +106,7 @@ fn replicated_shards(catalog: &Catalog, coverage: &Coverage) -> Vec<(ShardId, Sh
             catalog.topic_by_id(id.topic_id).filter(|it| catalog.stream_of(it).is_some())?;
         Some((id, SharedShard::new(topic.collection.as_ref()?.uuid, id.number)))
     };
-    coverage.shards(catalog).into_iter().filter_map(name).collect()
+    coverage.shards(catalog).into_iter().filter_map(|it| name(it.shard)).collect()
 }
 
 /// Fails unless the one collection of a stream is replicated, and has the UUID of its token.

@@ -98,7 +98,7 @@ pub(crate) struct Cursor {
     pub(crate) spill_file: Option<SpillFile>,
     /// Whether a `getMore` at the end of a capped collection or a change stream waits for more.
     pub(crate) awaits_data: bool,
-    /// How the parts of its only shard would be merged, if the query relies on the order of the scan.
+    /// How the successors of its only shard would be merged, if the query relies on the order of the scan.
     pub(crate) order: Option<Box<MergeOrder>>,
     /// The protocol's description of the command that has opened it.
     pub(crate) origin: Option<Document>,
@@ -365,18 +365,17 @@ impl Cursor {
         }
     }
 
-    /// Continues the scan of one shard at its parts.
-    pub(crate) fn split(&mut self, parts: Vec<Address>) {
-        self.input = match std::mem::replace(&mut self.input, Input::Nothing) {
-            Input::Shard(position) => {
-                let natural = MergeOrder::Natural(position.direction());
-                let mut scatter = Scatter::new(vec![position]);
-                scatter.set_order(self.order.take().map_or(natural, |order| *order));
-                scatter.split(0, parts);
-                Input::Shards(Box::new(scatter))
-            }
-            other => other,
-        };
+    /// Begins a query again at other shards. It has no input yet, and a scan that has not begun.
+    pub(crate) fn restart(&mut self, shards: &[Address], concern: ReadConcern) {
+        let Some(model) = self.positions().find(|it| it.time().is_none()) else { return };
+        let mut scatter =
+            Scatter::new(shards.iter().map(|to| model.moved_to(*to, concern)).collect());
+        let natural = MergeOrder::Natural(model.direction());
+        scatter.set_order(match &self.input {
+            Input::Shards(former) => former.order().clone(),
+            _ => self.order.take().map_or(natural, |order| *order),
+        });
+        self.input = Input::Shards(Box::new(scatter));
     }
 
     /// Makes a result the next one again.

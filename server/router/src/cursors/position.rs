@@ -184,13 +184,18 @@ impl Position {
         Self::new(Arc::clone(&self.collection), address, ranges, self.direction, concern)
     }
 
-    /// Ends this scan, and returns the rest of it at each part of its shard. The parts have the same
-    /// keys and index entries, so all continue behind the same key.
-    pub(super) fn split(&mut self, parts: Vec<Address>) -> Vec<Self> {
-        let stage_counts = vec![0; self.stage_counts.len()];
-        let rest = Self { stage_counts, examined: 0, keys: 0, dropped: 0, ..self.clone() };
-        (self.ranges, self.ranges_bytes, self.later, self.seen) = (Vec::new(), 0, Vec::new(), None);
-        parts.into_iter().map(|address| Self { address, ..rest.clone() }).collect()
+    /// Returns a scan that has not begun as it would be at another shard.
+    pub(super) fn moved_to(&self, address: Address, concern: ReadConcern) -> Self {
+        Self { address, concern, dropped: 0, ..self.clone() }
+    }
+
+    pub(crate) fn concern(&self) -> ReadConcern {
+        self.concern
+    }
+
+    /// Whether its shard has confirmed that it serves the scan, or the scan needs no shard.
+    pub(super) fn has_begun(&self) -> bool {
+        self.time.is_some() || self.is_finished()
     }
 
     /// Makes the shard pass each page of a scan that has not begun through its stages of a plan.
@@ -262,6 +267,8 @@ impl Position {
             _ => ReadConcern::After(time),
         };
         self.time = Some(time);
+        // A scan that has begun ends at its shard, also if that is sealed meanwhile.
+        self.address.is_for_owner = false;
     }
 
     fn first_of_page(&self) -> usize {

@@ -1,10 +1,10 @@
 //! The scans of several shards, merged into one sequence of pages.
 //!
 //! Each shard has a buffer of documents with their merge keys. The document with the smallest key
-//! is next, but only while every unfinished shard has one in its buffer.
+//! is next, but only while every unfinished shard has one in its buffer. Nothing is merged before all
+//! shards have responded, so the query can still begin again if one of them has handed its keys over.
 
 use super::position::Position;
-use crate::address::Address;
 use millpond_bson::{Document, key::Direction};
 use millpond_query::pipeline::MergeOrder;
 use millpond_shard::{CommitTime, Scan, Scanned, entry::detach_inline};
@@ -82,6 +82,11 @@ impl Scatter {
     /// Buffers that are running low are refilled together with the empty ones. Otherwise the
     /// shards would be read one after the other.
     pub(crate) fn to_read(&self, count_max: usize) -> Vec<usize> {
+        let has_not_begun = |index: &usize| !self.streams[*index].position.has_begun();
+        let first = Vec::from_iter((0..self.streams.len()).filter(has_not_begun).take(count_max));
+        if !first.is_empty() {
+            return first;
+        }
         let unfinished = |index: &usize| !self.streams[*index].position.is_finished();
         let (mut empty, mut low): (Vec<_>, Vec<_>) = (0..self.streams.len())
             .filter(unfinished)
@@ -107,7 +112,7 @@ impl Scatter {
         let mut scan =
             stream.position.next_page(share.max(2 * stream.page_documents as u64).min(documents));
         scan.bytes_max = match self.order {
-            MergeOrder::Any => PAGE_BYTES_MAX,
+            MergeOrder::Any if stream.position.has_begun() => PAGE_BYTES_MAX,
             _ => (PAGES_BYTES / count).clamp(PAGE_BYTES_MIN, PAGE_BYTES_MAX),
         } as u32;
         (&stream.position, scan)
@@ -129,12 +134,6 @@ impl Scatter {
         }
     }
 
-    /// Continues a stream at the parts of its shard. Its buffer is still merged.
-    pub(crate) fn split(&mut self, index: usize, parts: Vec<Address>) {
-        let rest = self.streams[index].position.split(parts);
-        self.streams.extend(rest.into_iter().map(Stream::from));
-    }
-
     /// Returns the next page, and the same one until [`Scatter::advance`]. It may be empty.
     pub(crate) fn page(&mut self) -> Scanned {
         if self.merged.is_empty() {
@@ -149,7 +148,7 @@ impl Scatter {
         let blocks = |stream: &Stream| {
             is_ordered && stream.buffer.is_empty() && !stream.position.is_finished()
         };
-        if self.streams.iter().any(blocks) {
+        if self.streams.iter().any(|stream| blocks(stream) || !stream.position.has_begun()) {
             return;
         }
         // The heap borrows the keys of the first documents.

@@ -118,8 +118,7 @@ impl Stream {
 
     /// The names of the collections that the stream reads.
     pub(crate) fn namespaces(&self) -> Vec<String> {
-        let first_shards = self.merge.feeds().iter().filter(|feed| feed.shard.number == 0);
-        first_shards.map(|feed| feed.collection.namespace.to_string()).collect()
+        self.merge.collections().map(|it| it.namespace.to_string()).collect()
     }
 
     /// Advances a quiet stream to the present from time to time, so that its token does not fall

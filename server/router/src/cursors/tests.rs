@@ -83,8 +83,7 @@ fn cursor_expires_only_while_idle() {
 #[test]
 fn many_ranges_are_requested_once_each_at_the_time_of_the_first_page() {
     let namespace = Namespace::parse("a.b").expect("valid");
-    let collection =
-        Arc::new(Collection { namespace, uuid: [0; 16], options: Bytes::new(), sharding: None });
+    let collection = Arc::new(Collection::new(namespace, [0; 16], Bytes::new(), None));
     let all: Vec<_> = (0..600).map(|n| KeyRange::point(key::encode(n))).collect();
     for direction in [Direction::Ascending, Direction::Descending] {
         let (shard, concern) =

@@ -2,12 +2,13 @@
 
 use super::{Metadata, resolve::LEASE};
 use crate::{
-    error::Result,
+    error::{DocumentError, Result},
     messages::{CatalogChange, Control},
     retry::Retries,
     router::Change,
 };
-use millpond_metadata::catalog::{CollectionChange, META_GROUP};
+use millpond_metadata::catalog::{CollectionChange, META_GROUP, ShardChange};
+use millpond_query::Code;
 use millpond_runtime::rt::timeout;
 use millpond_shard::fence::Fence;
 use std::time::Duration;
@@ -21,6 +22,17 @@ impl Metadata<'_> {
     pub(crate) async fn change(self, change: CollectionChange) -> Result<()> {
         self.commit(Control::Change(CatalogChange(change.clone())), Change::Collection(change))
             .await
+    }
+
+    /// Commits a change of a collection's shards, and waits until this node has applied it.
+    pub async fn change_shards(self, change: ShardChange) -> Result<()> {
+        self.commit(Control::Shards(change.to_bytes().into()), Change::Shards(change)).await
+    }
+
+    pub(crate) async fn change_shards_here(self, encoded: &[u8]) -> Result<bool> {
+        let invalid = || DocumentError::failed(Code::INTERNAL_ERROR, "invalid change of shards");
+        let change = ShardChange::from_bytes(encoded).ok_or_else(invalid)?;
+        Ok(self.cluster().change(Change::Shards(change)).await?)
     }
 
     /// Commits a change of the catalog, and waits until this node has applied it.

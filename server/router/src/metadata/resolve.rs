@@ -5,15 +5,20 @@
 //! a rename is acknowledged once every node has applied it or has lost its lease.
 
 use super::Metadata;
-use crate::collection::options_of;
-use crate::error::{DocumentError, Result};
-use crate::{op::Caller, retry::Retries, target::Target};
-use millpond_metadata::catalog::DROPPED;
-use millpond_metadata::catalog::{Collection, Hold, Holder, Namespace, is_hidden};
+use crate::{
+    collection::options_of,
+    error::{DocumentError, Result},
+    op::Caller,
+    retry::Retries,
+    target::Target,
+};
+use millpond_metadata::{
+    catalog::DROPPED,
+    catalog::{Collection, Hold, Holder, Namespace, is_hidden},
+};
 use millpond_query::Code;
 use millpond_runtime::{Nanos, Rt, SchedulingClass, rt::timeout};
-use millpond_shard::CommitTime;
-use millpond_shard::{ReadConcern, time::AHEAD_MS_MAX, transaction::write_conflict};
+use millpond_shard::{CommitTime, ReadConcern, time::AHEAD_MS_MAX, transaction::write_conflict};
 use std::{rc::Rc, sync::Arc, time::Duration};
 
 /// Length of a lease on the catalog. It outlasts a usual election of the catalog's leader.
@@ -90,7 +95,7 @@ impl Metadata<'_> {
             let message = format!("{namespace} was being renamed at that time: read at another");
             return Err(DocumentError::failed(Code::SNAPSHOT_UNAVAILABLE, message));
         }
-        match self.router.catalog.borrow().holder_at(
+        let holder = match self.router.catalog.borrow().holder_at(
             namespace,
             time.0,
             self.latest_plausible_time().0,
@@ -113,7 +118,8 @@ impl Metadata<'_> {
                     format!("what {namespace} was at that time is purged or no longer known");
                 Err(DocumentError::failed(Code::SNAPSHOT_TOO_OLD, message))
             }
-        }
+        };
+        holder?.map(|target| target.for_read(concern)).transpose()
     }
 
     /// Returns the collections of a database, in the order of their topics, without those that a

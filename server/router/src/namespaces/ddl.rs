@@ -10,7 +10,8 @@ use crate::{
 use bytes::Bytes;
 use millpond_bson::Document;
 use millpond_metadata::catalog::{
-    Closed, Collection, CollectionChange, DROPS_PER_CHANGE_MAX, Namespace, Rename, is_hidden,
+    Closed, Collection, CollectionChange, DROPS_PER_CHANGE_MAX, Namespace, Rename, Shard, ShardMap,
+    is_hidden,
 };
 use millpond_query::Code;
 use millpond_runtime::Rt;
@@ -152,7 +153,7 @@ impl Namespaces<'_> {
         options: &Document,
     ) -> Result<Target> {
         let options = if options.is_empty() { Bytes::new() } else { options.clone().into_bytes() };
-        let new = Collection { namespace: namespace.clone(), uuid, options, sharding: None };
+        let new = Collection::new(namespace.clone(), uuid, options, None);
         self.create_exactly(new).await
     }
 
@@ -213,10 +214,16 @@ fn drops_of_change(targets: &[Target]) -> usize {
     let mut bytes = 0;
     let fits = |target: &&Target| {
         // The options are stored as hexadecimal digits, and each shard with its replicas.
-        bytes += 2048 + 2 * target.collection.options.len() + 256 * target.shards().len();
+        bytes +=
+            2048 + 2 * target.collection.options.len() + shard_bytes(&target.collection.shards);
         bytes <= DROP_BYTES_MAX
     };
     targets.iter().take(DROPS_PER_CHANGE_MAX).take_while(fits).count().max(1)
+}
+
+fn shard_bytes(map: &ShardMap) -> usize {
+    let listed = |it: &Shard| 256 + 2 * (it.keys.start.len() + it.keys.end.len() + it.min.len());
+    map.all().iter().map(|it| 256 + if map.has_handovers() { listed(it) } else { 0 }).sum()
 }
 
 fn overtaken() -> DocumentError {

@@ -46,14 +46,13 @@ impl Namespaces<'_> {
             let message = format!("numInitialChunks must be between 1 and {SHARDS_MAX}");
             return Err(DocumentError::failed(Code::INVALID_OPTIONS, message));
         };
-        let mut target = self
-            .create_exactly(Collection {
-                namespace: namespace.clone(),
-                uuid: self.new_uuid(),
-                options: Bytes::new(),
-                sharding: Some(sharding.clone()),
-            })
-            .await?;
+        let new = Collection::new(
+            namespace.clone(),
+            self.new_uuid(),
+            Bytes::new(),
+            Some(sharding.clone()),
+        );
+        let mut target = self.create_exactly(new).await?;
         if target.collection.sharding.is_none() {
             self.shard_empty(&target, sharding.clone()).await?;
             target =
@@ -65,9 +64,9 @@ impl Namespaces<'_> {
         };
         let key = Document::from_trusted(found.key.clone());
         if compare(&key, pattern).is_ne()
-            || (shards.is_some() && found.shards() != sharding.shards())
+            || (shards.is_some() && found.partitions != sharding.partitions)
         {
-            let message = format!("{namespace} already has {} shards by {key}", found.shards());
+            let message = format!("{namespace} already has {} shards by {key}", found.partitions);
             return Err(DocumentError::failed(Code::ALREADY_INITIALIZED, message));
         }
         self.index_shard_key(namespace, pattern).await

@@ -2,10 +2,10 @@
 
 use super::Queries;
 use crate::{
-    address::Routed,
+    address::{Address, Routed},
     batch::Batch,
     change_streams::{Patience, Round},
-    cursors::{BlockOperation, Cursor, CursorId, Input},
+    cursors::{BlockOperation, Cursor, CursorId, Input, Position},
     error::{DocumentError, Result},
     reservation::Reservation,
     target::Target,
@@ -18,7 +18,7 @@ use millpond_query::{
 };
 use millpond_resources::{Activity, bytes_of};
 use millpond_runtime::{Nanos, Rt};
-use millpond_shard::Scanned;
+use millpond_shard::{ReadConcern, Scanned};
 use std::sync::Arc;
 
 /// Bytes that an array adds to an element, at most: its type, and its index as text.
@@ -88,31 +88,39 @@ impl Queries<'_> {
         loop {
             let page = match &mut cursor.input {
                 Input::Shard(position) => {
-                    match self
-                        .shards()
+                    self.shards()
                         .at_range(position.address, &position.next_page(documents_max))
                         .await?
-                    {
-                        Routed::Reply(page) => Some(page),
-                        Routed::Gone => None,
-                        Routed::Split(parts) => {
-                            cursor.split(parts);
-                            continue;
-                        }
-                    }
                 }
                 Input::Shards(scatter) => {
                     let page = Box::pin(self.gather(scatter, documents_max)).await?;
                     cursor.charge_running()?;
                     page
                 }
-                _ => Some(Scanned::default()),
+                _ => Routed::Reply(Scanned::default()),
             };
             match page {
-                Some(page) => return Ok(page),
-                None => Box::pin(self.follow_name(cursor)).await?,
+                Routed::Reply(page) => return Ok(page),
+                Routed::Gone => Box::pin(self.follow_name(cursor)).await?,
+                Routed::Moved => {
+                    let owner = |it: &Position| Address { is_for_owner: true, ..it.address };
+                    let former = cursor.positions().map(owner).collect();
+                    Box::pin(self.restart(cursor, former)).await?;
+                }
             }
         }
+    }
+
+    /// Begins a query that has no input yet again, at the shards that have the keys of others.
+    async fn restart(self, cursor: &mut Cursor, former: Vec<Address>) -> Result<()> {
+        let unread = cursor.positions().find(|it| it.time().is_none());
+        let mut concern = unread.ok_or_else(DocumentError::collection_gone)?.concern();
+        if concern == ReadConcern::Snapshot {
+            concern = ReadConcern::At(self.shards().common_time(former.clone()).await?);
+            cursor.snapshot = self.snapshot_time(concern);
+        }
+        cursor.restart(&self.router.successors(&former, concern)?, concern);
+        Ok(())
     }
 
     /// Lets a query that has read nothing yet take place after the drop or the rename of its
@@ -121,16 +129,20 @@ impl Queries<'_> {
         let unread = cursor.position().filter(|_| cursor.time().is_none());
         let old = Arc::clone(&unread.ok_or_else(DocumentError::collection_gone)?.collection);
         let found = self.metadata().resolve_for(&old.namespace, cursor.concern).await?;
-        let Some(Target { topic_id, collection }) = found else {
+        let Some(target) = found else {
             cursor.input = Input::Nothing;
             return Ok(());
         };
+        let Target { topic_id, collection } = target.clone();
         let was_sharded_since = old.sharding.is_none() && collection.sharding.is_some();
         match &mut cursor.input {
             // The collection was empty when it was sharded.
             input if collection.uuid == old.uuid && was_sharded_since => *input = Input::Nothing,
             _ if collection.options != old.options || collection.sharding != old.sharding => {
                 return Err(DocumentError::collection_gone());
+            }
+            _ if collection.shards != old.shards => {
+                return self.restart(cursor, target.shards().collect()).await;
             }
             Input::Shard(position) => position.address.shard.topic_id = topic_id,
             Input::Shards(all) => {

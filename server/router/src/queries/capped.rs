@@ -121,7 +121,7 @@ impl Queries<'_> {
         let mut options = DocumentBuilder::new();
         options.append_all(cap).extend(COPIED.iter().filter_map(|it| Some((it, old.get(it)?))));
         let (namespace, options) = (from.clone(), options.finish().into_bytes());
-        let capped = Collection { namespace, uuid: self.new_uuid(), options, sharding: None };
+        let capped = Collection::new(namespace, self.new_uuid(), options, None);
         let staging = self.namespaces().create_staging(capped).await?;
         let caller = crate::op::Caller { bypasses_validation: true, ..self.caller.clone() };
         let copy = async || Queries::new(self.router, &caller).copy(from, &staging.target).await;

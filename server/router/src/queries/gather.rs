@@ -38,15 +38,17 @@ impl Queries<'_> {
             }
             concern => concern,
         };
-        request.iter_mut().for_each(|request| request.concern = concern);
+        if let Some(request) = &mut request {
+            // The samples of several shards would have to be weighted by their sizes.
+            (request.concern, request.sample) = (concern, None);
+        }
         let positions = loop {
             let mut positions: Vec<_> = shards.iter().map(|to| first.at(*to, concern)).collect();
             let Some(request) = &request else { break positions };
-            let current = self.follow_plans(&mut positions, request, &mut query.plan).await?;
-            if current == shards {
+            if self.follow_plans(&mut positions, request, &mut query.plan).await? {
                 break positions;
             }
-            shards = current;
+            shards = self.router.successors(&shards, concern)?;
         };
         query.cursor.input = Input::Shards(Box::new(Scatter::new(positions)));
         query.cursor.snapshot = self.snapshot_time(concern);
@@ -54,47 +56,42 @@ impl Queries<'_> {
     }
 
     /// Makes each position follow the plan of its shard. `explained` gets that of the first. Returns
-    /// the addresses that have the keys of the positions, which are others after a split.
+    /// false if one of the shards has handed its keys over.
     async fn follow_plans(
         self,
         positions: &mut [Position],
         request: &PlanRequest,
         explained: &mut Explained,
-    ) -> Result<Vec<Address>> {
+    ) -> Result<bool> {
         let follow = async |(index, position): (usize, &mut Position)| -> Result<_> {
             let (address, mut memory) = (position.address, self.charge());
             let planned = match self.shards().at_range(address, request).await? {
                 Routed::Reply(planned) => planned,
                 // The first page looks the collection up again.
-                Routed::Gone => return Ok((false, Vec::new(), vec![address], memory)),
-                Routed::Split(parts) => return Ok((false, Vec::new(), parts, memory)),
+                Routed::Gone => return Ok((false, Vec::new(), true, memory)),
+                Routed::Moved => return Ok((false, Vec::new(), false, memory)),
             };
             let is_sorted = planned.access.is_sorted;
             position.follow(planned.access, planned.time);
             memory.resize(position.memory_bytes(), Activity::Running)?;
-            Ok((
-                is_sorted,
-                if index == 0 { planned.plans } else { Vec::new() },
-                vec![address],
-                memory,
-            ))
+            Ok((is_sorted, if index == 0 { planned.plans } else { Vec::new() }, true, memory))
         };
         let mut all =
             try_join_all(&self.router.rt, positions.iter_mut().enumerate().map(follow)).await?;
         explained.sorted_by_scan = all.iter().all(|(is_sorted, ..)| *is_sorted);
         explained.plans = all.iter_mut().flat_map(|(_, plans, ..)| std::mem::take(plans)).collect();
-        Ok(all.into_iter().flat_map(|(_, _, addresses, _)| addresses).collect())
+        Ok(all.iter().all(|(_, _, is_owner, _)| *is_owner))
     }
 
     /// Reads from the shards that the merge is waiting for, and returns its next page, which may be
-    /// empty. Returns `None` if the collection was dropped or renamed.
+    /// empty.
     ///
     /// The caller charges the scatter's memory before its next await.
     pub(super) async fn gather(
         self,
         scatter: &mut Scatter,
         documents: u64,
-    ) -> Result<Option<Scanned>> {
+    ) -> Result<Routed<Scanned>> {
         let count = (ROUND_BYTES_MAX / scatter.largest_page.max(1)).clamp(1, IN_FLIGHT_MAX);
         let (streams, round) = (scatter.to_read(count), Round::default());
         let reads =
@@ -104,14 +101,14 @@ impl Queries<'_> {
             match page {
                 Read::Page(page, keys, _memory) => scatter.push(*index, page, keys),
                 Read::Discarded => {}
-                Read::Split(parts) => scatter.split(*index, parts),
-                Read::Gone => return Ok(None),
+                Read::Moved => return Ok(Routed::Moved),
+                Read::Gone => return Ok(Routed::Gone),
             }
         }
         if !streams.is_empty() {
             scatter.largest_page = round.largest.get();
         }
-        Ok(Some(scatter.page()))
+        Ok(Routed::Reply(scatter.page()))
     }
 
     async fn read_stream(
@@ -125,7 +122,7 @@ impl Queries<'_> {
         let page = match self.shards().at_range(position.address, &scan).await? {
             Routed::Reply(page) => page,
             Routed::Gone => return Ok(Read::Gone),
-            Routed::Split(parts) => return Ok(Read::Split(parts)),
+            Routed::Moved => return Ok(Read::Moved),
         };
         let mut bytes = page.documents.iter().map(bytes_of).sum();
         if !round.accept(bytes) {
@@ -170,7 +167,7 @@ enum Read {
     /// A page with its merge keys and its memory.
     Page(Scanned, Vec<Vec<u8>>, Charge),
     Discarded,
-    Split(Vec<Address>),
+    Moved,
     Gone,
 }
 

@@ -57,12 +57,9 @@ impl Queries<'_> {
                 "$out cannot replace a capped collection",
             ));
         }
-        let new = Collection {
-            namespace: into.clone(),
-            uuid: self.new_uuid(),
-            options: if options.is_empty() { Default::default() } else { options.into_bytes() },
-            sharding: old.and_then(|old| old.sharding.clone()),
-        };
+        let options = if options.is_empty() { Default::default() } else { options.into_bytes() };
+        let sharding = old.and_then(|old| old.sharding.clone());
+        let new = Collection::new(into.clone(), self.new_uuid(), options, sharding);
         self.router.catalog.borrow().collection_or_vacancy(into)?;
         let staging = self.namespaces().create_staging(new).await?;
         self.indexes().copy_indexes(into, &staging.target).await?;

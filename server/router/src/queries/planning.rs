@@ -15,7 +15,7 @@ use crate::{
 use millpond_bson::{Str, key::Direction};
 use millpond_metadata::catalog::ClusterVersion;
 use millpond_query::{
-    Context, Sort,
+    Context, KeyRange, Sort,
     pipeline::{Layout, LogicalPlan, ScanKind, ScanOrder},
     plan::Hint,
 };
@@ -38,14 +38,15 @@ impl Queries<'_> {
         let request = needs_plan(plan, context, options).then(|| {
             Box::new(PlanRequest {
                 can_merge: self.router.catalog.borrow().version() >= ClusterVersion::MERGED_SCANS,
-                // The samples of several shards would have to be weighted by their sizes.
-                sample: plan.scan().sample.filter(|_| !target.is_sharded()),
+                sample: plan.scan().sample,
                 ..plan_request(plan, context, options)
             })
         });
         let by_id = plan.scan().id_direction(context).filter(|_| request.is_none());
-        let shards = target.is_sharded().then(|| shards_for(&target, plan, context)).transpose()?;
-        let mut query = self.scan(namespace, Some(target), plan.take_id_ranges(), by_id, options);
+        let ids = plan.take_id_ranges();
+        let shards =
+            target.is_sharded().then(|| shards_for(&target, &ids, plan, context)).transpose()?;
+        let mut query = self.scan(namespace, Some(target), ids, by_id, options);
         let natural = query.cursor.position().map_or(Direction::Ascending, Position::direction);
         match (shards.as_deref(), &mut query.cursor.input) {
             (Some(several @ [_, _, ..]), _) => {
@@ -81,7 +82,10 @@ impl Queries<'_> {
             Routed::Reply(planned) => planned,
             // The first page looks the collection up again, and reads it without an index.
             Routed::Gone => return Ok(()),
-            Routed::Split(parts) => return self.spread(query, parts, Some(request)).await,
+            Routed::Moved => {
+                let shards = self.router.successors(&[position.address], request.concern)?;
+                return self.spread(query, shards, Some(request)).await;
+            }
         };
         (query.plan.sorted_by_scan, query.plan.plans) = (planned.access.is_sorted, planned.plans);
         if needs_index {
@@ -118,9 +122,17 @@ fn plan_request(plan: &LogicalPlan, context: &Context, options: &ReadOptions) ->
 }
 
 /// Returns the shards that can have input for a plan. There is at least one.
-fn shards_for(target: &Target, plan: &LogicalPlan, context: &Context) -> Result<Vec<Address>> {
-    let Some((pattern, filter)) = shard_key_of(&target.collection).zip(plan.scan_filter()) else {
-        return Ok(target.shards().collect());
-    };
-    Ok(target.shards_for(&ShardKey::parse(&pattern)?, filter, context))
+fn shards_for(
+    target: &Target,
+    ids: &[KeyRange],
+    plan: &LogicalPlan,
+    context: &Context,
+) -> Result<Vec<Address>> {
+    Ok(match (shard_key_of(&target.collection), plan.scan_filter()) {
+        (None, _) => target.owners_of(ids),
+        (Some(_), None) => target.shards().collect(),
+        (Some(pattern), Some(filter)) => {
+            target.owners_of(&ShardKey::parse(&pattern)?.ranges_for(filter, context))
+        }
+    })
 }

@@ -182,12 +182,15 @@ impl Queries<'_> {
         }
         let name = namespace.as_str().to_owned();
         let is_plain = options.is_plain() && target.as_ref().and_then(Target::collation).is_none();
-        let is_sharded = target.as_ref().is_some_and(Target::is_sharded);
+        let has_one_owner = |range: &KeyRange| {
+            let is_by_id =
+                |it: &Target| it.collection.sharding.is_none() && range.as_point().is_some();
+            target.as_ref().is_none_or(|it| !it.is_sharded() || is_by_id(it))
+        };
         if is_plain
             && !options.explains
-            && !is_sharded
             && options.distinct.is_none()
-            && let Some(range) = exact_range(find)
+            && let Some(range) = exact_range(find).filter(has_one_owner)
         {
             return Ok(self.scan(name, target, vec![range], None, options));
         }
@@ -406,7 +409,8 @@ impl Queries<'_> {
         let access = if target.is_some() { access_to(&ranges) } else { Access::Nothing };
         let plan = Explained { access, sorted_by_scan: order.is_some(), ..Explained::default() };
         let input = target.map_or(Input::Nothing, |target| {
-            let (shard, collection) = (target.first_shard(), target.collection);
+            let shard = target.owner_of(ranges.first().map_or(&[], |it| &it.start));
+            let collection = target.collection;
             Input::Shard(Position::new(collection, shard, ranges, direction, options.concern))
         });
         let mut cursor = Box::new(Cursor::new(input, self.charge()));

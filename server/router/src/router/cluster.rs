@@ -3,7 +3,7 @@
 use super::Router;
 use crate::error::Result;
 use bytes::Bytes;
-use millpond_metadata::catalog::{AccountChange, CollectionChange, Partition};
+use millpond_metadata::catalog::{AccountChange, CollectionChange, Partition, ShardChange};
 use millpond_runtime::{CoreId, GroupId, LocalBoxFuture, NodeId};
 use millpond_shard::{
     CommitTime, Error as ShardError, Request, Response, ShardId, transaction::GroupOffset,
@@ -19,6 +19,8 @@ pub type Job = Box<dyn FnOnce(Rc<Router>) -> LocalBoxFuture<'static, ()> + Send>
 pub enum Change {
     /// Creates, alters, renames or drops collections.
     Collection(CollectionChange),
+    /// Changes the shards of a collection.
+    Shards(ShardChange),
     /// Changes users or their roles.
     Account(AccountChange),
     /// Deletes a plain topic.

@@ -249,8 +249,8 @@ impl Transactions<'_> {
 
     fn shard_of(self, group: GroupId) -> Option<ShardId> {
         let catalog = self.router.catalog.borrow();
-        let (topic, number) = catalog.partition_of(group)?;
-        topic.collection.as_ref().map(|_| ShardId { topic_id: topic.topic_id, number })
+        let (topic, shard) = catalog.shard_of(group)?;
+        Some(ShardId { topic_id: topic.topic_id, number: shard.number })
     }
 
     /// Aborts an open transaction at a shard, unless its router confirms that it is in use.

@@ -101,8 +101,9 @@ impl Transactions<'_> {
     ) -> Result<u64> {
         let find = || {
             let catalog = self.router.catalog.borrow();
-            let found =
-                catalog.topic(topic).filter(|it| (partition as usize) < it.partitions.len());
+            let found = catalog
+                .topic(topic)
+                .filter(|it| (partition as usize) < it.public_partitions().len());
             found.map(|topic| topic.topic_id).filter(|found| topic_id.is_none_or(|id| id == *found))
         };
         self.metadata().hold_lease().await?;

@@ -1,61 +1,39 @@
-//! Divides a write among the shards of a sharded collection.
+//! Divides a write among the shards of a collection.
 //!
 //! Statements that have one shard each are sent in *rounds*: an unordered round goes to several
 //! shards at once, an ordered one ends where the shard changes. A statement that concerns several
 //! shards is a round of its own.
 //!
-//! A statement has the same id in all attempts, also after a split: see [`StatementIds`].
+//! A statement has the same id in all attempts, also after a handover: see [`StatementIds`].
 
-use super::{Writes, statement_ids::StatementIds};
+use super::{
+    Writes,
+    route::{Route, Selector, Spread},
+    statement_ids::StatementIds,
+};
 use crate::{
     address::{Address, Routed},
+    collection::shard_key_of,
     concurrent::try_join_all,
     error::{DocumentError, Result},
     retry::Retries,
     target::Target,
 };
-use millpond_bson::{Document, DocumentBuilder, ObjectId};
-use millpond_metadata::catalog::ShardMap;
-use millpond_query::{Code, Context, Error as QueryError};
+use millpond_metadata::catalog::Keys;
+use millpond_query::{Code, KeyRange};
 use millpond_runtime::Rt;
 use millpond_shard::{
-    Ballot, CommitTime, Malformed, Modify, Offer, Outcome, Statement, Step, Wire, Write, Written,
-    key::{ShardKey, id_for},
+    Action, Ballot, CommitTime, Malformed, Modify, Offer, Outcome, Statement, Step, Write, Written,
+    key::ShardKey,
 };
 use std::{collections::BTreeMap, mem};
 
-/// A statement with the shards that execute it.
-enum Route {
-    One(Address, Statement),
-    /// Each of the shards changes all its matches.
-    Each(Vec<Address>, Modify),
-    /// One of the shards changes one match.
-    Best(Vec<Address>, Modify),
-}
-
-impl Route {
-    /// Returns the only shard that the statement would have if none had been split.
-    fn only_origin(&self, map: &ShardMap) -> Option<u32> {
-        match self {
-            Self::One(to, _) => Some(to.origin(map)),
-            Self::Each(shards, _) | Self::Best(shards, _) => {
-                let first = shards.first()?.origin(map);
-                shards.iter().all(|to| to.origin(map) == first).then_some(first)
-            }
-        }
-    }
-}
-
 impl Writes<'_> {
-    /// Executes a write on a collection with the shard key `pattern`. Returns `None` if the
-    /// collection was dropped or renamed before the write had any effect.
-    pub(super) async fn distribute(
-        self,
-        target: Target,
-        pattern: Document,
-        write: &Write,
-    ) -> Result<Option<Written>> {
-        let (router, key) = (self.router, ShardKey::parse(&pattern)?);
+    /// Executes a write on a collection that has a shard key, or has had a handover. Returns `None` if
+    /// it was dropped or renamed before the write had any effect.
+    pub(super) async fn distribute(self, target: Target, write: &Write) -> Result<Option<Written>> {
+        let (router, pattern) = (self.router, shard_key_of(&target.collection));
+        let key = pattern.as_ref().map(ShardKey::parse).transpose()?.zip(pattern);
         let mut context = router
             .evaluator()
             .context(write, router.cluster().record_ms(), router.cluster().cluster_time())
@@ -67,11 +45,9 @@ impl Writes<'_> {
         let mut rounds = Rounds {
             docs: self,
             target,
-            key,
-            pattern,
+            selector: Selector { router, write, key, context },
             write,
             template: Write { statements: Vec::new(), ..write.clone() },
-            context,
             ids: StatementIds::new(write),
             round: BTreeMap::new(),
             outcomes: vec![None; write.statements.len()],
@@ -96,8 +72,8 @@ impl Writes<'_> {
 enum Halt {
     /// The collection was dropped or renamed.
     Gone,
-    /// A shard was split, so the statements without an outcome need new routes.
-    Split,
+    /// A shard has handed its keys over, so the statements without an outcome need new routes.
+    Moved,
     Failed(DocumentError),
 }
 
@@ -118,12 +94,10 @@ struct Part {
 struct Rounds<'a> {
     docs: Writes<'a>,
     target: Target,
-    key: ShardKey,
-    pattern: Document,
+    selector: Selector<'a>,
     write: &'a Write,
     /// The write without its statements.
     template: Write,
-    context: Context,
     ids: StatementIds<'a>,
     /// The next round, by the numbers of the shards.
     round: BTreeMap<u32, Part>,
@@ -138,33 +112,38 @@ struct Rounds<'a> {
 impl Rounds<'_> {
     /// Returns `None` if the collection is gone.
     async fn run(&mut self) -> Result<Option<()>> {
+        let mut retries = Retries::default();
         loop {
             match self.pass().await {
                 Ok(()) => return Ok(Some(())),
                 Err(Halt::Gone) => return Ok(None),
                 Err(Halt::Failed(error)) => return Err(error),
                 // The shard may have lost the response to an earlier attempt.
-                Err(Halt::Split) => self.was_served |= self.write.retry_id.is_some(),
+                Err(Halt::Moved) => self.was_served |= self.write.retry_id.is_some(),
             }
-            let catalog = self.docs.router.catalog.borrow();
-            let Some(current) = catalog.topic_by_id(self.target.topic_id).and_then(Target::of)
-            else {
-                return Ok(None);
-            };
-            self.target = current;
+            let (router, former) = (self.docs.router, self.target.collection.shards.changed_at());
+            self.target = router.with_current_shards(&self.target);
+            if self.target.collection.shards.changed_at() == former {
+                let why = "the shards of the collection are changing".into();
+                retries
+                    .pause(router, DocumentError::Unavailable { why, maybe_applied: false })
+                    .await?;
+            }
         }
     }
 
     /// Executes the statements that have no outcome.
     async fn pass(&mut self) -> Result<(), Halt> {
-        for (position, statement) in self.write.statements.iter().enumerate() {
+        let witnesses = self.docs.witnesses(&self.target, self.write.retry_id).await?;
+        for position in 0..self.write.statements.len() {
             if self.outcomes[position].is_some() {
                 continue;
             }
             self.docs.router.rt.yield_if_needed().await;
-            let route = self.route(position, statement).await;
-            let map = self.target.collection.shard_map();
-            self.ids.assign(position, route.as_ref().ok().and_then(|it| it.only_origin(map)));
+            let selection = self.selector.select(&self.target, position).await;
+            let partition = selection.as_ref().ok().and_then(|it| it.only_partition(&self.target));
+            let id = self.ids.assign(position, partition);
+            let route = selection.map(|it| it.route(&self.target, &witnesses, id));
             let joins = matches!(&route, Ok(Route::One(to, _))
                 if !self.write.ordered || self.round.contains_key(&to.shard.number));
             if !joins {
@@ -181,12 +160,8 @@ impl Rounds<'_> {
                     part.statements.push(statement);
                     continue;
                 }
-                Ok(Route::Each(shards, modify)) => {
-                    self.change_all(shards, position, &modify).await?
-                }
-                Ok(Route::Best(shards, modify)) => {
-                    self.change_best(&shards, position, modify).await?
-                }
+                Ok(Route::Each(spread)) => self.change_all(position, spread).await?,
+                Ok(Route::Best(spread)) => self.change_best(position, spread).await?,
                 // A retry might not fail, and would then give the later statements other ids.
                 Err(error) if error.code == Code::INTERNAL_ERROR => return Err(error.into()),
                 Err(error) => Outcome { error: Some(error.into()), ..Outcome::default() },
@@ -199,55 +174,6 @@ impl Rounds<'_> {
     fn set_outcome(&mut self, position: usize, outcome: Outcome) {
         self.has_failed |= outcome.error.is_some();
         self.outcomes[position] = Some(outcome);
-    }
-
-    async fn route(&self, position: usize, statement: &Statement) -> Result<Route, QueryError> {
-        let (target, key) = (&self.target, &self.key);
-        let modify = match statement {
-            Statement::Insert(document) => {
-                let document = self.with_id(document, position)?;
-                let to = target.owner_of(key.hash_of(&document)?);
-                return Ok(Route::One(to, Statement::Insert(document)));
-            }
-            Statement::Modify(modify) => modify,
-        };
-        let plan = self.docs.router.evaluator().plan(modify, self.write, &self.context).await?;
-        let shards = if plan.upsert {
-            vec![target.owner_of(key.hash_of_upsert(plan.filter(), plan.context())?)]
-        } else {
-            target.shards_for(key, plan.filter(), plan.context())
-        };
-        let modify = Modify { shard_key: Some(self.pattern.clone()), ..Modify::clone(modify) };
-        Ok(match shards[..] {
-            [to] => Route::One(to, modify.into()),
-            _ if modify.multi => Route::Each(shards, modify),
-            _ => Route::Best(shards, modify),
-        })
-    }
-
-    /// Adds a missing `_id` if the shard depends on it.
-    fn with_id(&self, document: &Document, position: usize) -> Result<Document, QueryError> {
-        if !self.key.hashes_id() || document.contains_key("_id") {
-            return Ok(document.clone());
-        }
-        let router = self.docs.router;
-        let (seconds, random) = ((router.cluster().record_ms() / 1000) as u32, router.rt.rand());
-        let id = match self.write.retry_id {
-            None => Some(ObjectId::new(seconds, random)),
-            Some(transaction) => {
-                let statement =
-                    [transaction.encode(), self.write.id_at(position).encode()].concat();
-                let range_of = |hash| {
-                    let keys = self.target.collection.shard_map().owner_of(hash).keys;
-                    keys.first..=keys.last
-                };
-                id_for(&statement, range_of, seconds, random)
-            }
-        };
-        let id = id.ok_or_else(|| QueryError::new(Code::INTERNAL_ERROR, "no _id was found"))?;
-        let mut whole = DocumentBuilder::with_capacity(document.byte_len() + 32);
-        whole.append("_id", id).append_all(document);
-        Ok(whole.finish())
     }
 
     /// Returns the request for some statements of the write.
@@ -280,7 +206,7 @@ impl Rounds<'_> {
                         .for_each(|(at, it)| self.set_outcome(at, it));
                 }
                 Routed::Gone => halt = Some(Halt::Gone),
-                Routed::Split(_) => halt = halt.or(Some(Halt::Split)),
+                Routed::Moved => halt = halt.or(Some(Halt::Moved)),
             }
         }
         halt.map_or(Ok(()), Err)
@@ -293,81 +219,113 @@ impl Rounds<'_> {
         written.outcomes
     }
 
-    /// Sends one statement to several shards, and returns the outcome of each.
-    async fn broadcast(
+    /// Sends a statement to each of some shards. Returns the outcome of each; `None` if it has handed
+    /// its keys over.
+    async fn send_each(
         &mut self,
-        shards: Vec<Address>,
         position: usize,
-        modify: &Modify,
-    ) -> Result<Vec<(Address, Outcome)>, Halt> {
-        let request = self.request(&[position], vec![modify.clone().into()]);
-        let replies = self
-            .docs
-            .shards()
-            .at_parts(shards, &request)
-            .await
-            .map_err(|error| error.or_applied(modify.multi))?;
-        let only = |(from, written)| {
-            Ok((from, self.accept(written).pop().ok_or(Malformed("list of outcomes"))?))
+        requests: Vec<(Address, Modify)>,
+    ) -> Result<Vec<Option<Outcome>>, Halt> {
+        let send = async |(to, modify): (Address, Modify)| {
+            let is_many = modify.multi;
+            let request = self.request(&[position], vec![modify.into()]);
+            self.docs.shards().at_range(to, &request).await.map_err(|it| it.or_applied(is_many))
         };
-        let outcomes = replies.all.into_iter().map(only).collect();
-        if replies.is_gone { Err(Halt::Gone) } else { outcomes }
+        let (mut outcomes, mut is_gone) = (Vec::new(), false);
+        for routed in try_join_all(&self.docs.router.rt, requests.into_iter().map(send)).await? {
+            is_gone |= matches!(routed, Routed::Gone);
+            outcomes.push(match routed {
+                Routed::Reply(written) => {
+                    Some(self.accept(written).pop().ok_or(Malformed("list of outcomes"))?)
+                }
+                Routed::Gone | Routed::Moved => None,
+            });
+        }
+        if is_gone { Err(Halt::Gone) } else { Ok(outcomes) }
     }
 
-    async fn change_all(
+    async fn send_one(
         &mut self,
-        shards: Vec<Address>,
         position: usize,
-        modify: &Modify,
+        to: Address,
+        modify: Modify,
     ) -> Result<Outcome, Halt> {
-        let add = |sum: Outcome, (_, next): (Address, Outcome)| Outcome {
-            count: sum.count + next.count,
-            modified: sum.modified + next.modified,
-            error: sum.error.or(next.error),
-            ..sum
-        };
-        Ok(self
-            .broadcast(shards, position, modify)
-            .await?
-            .into_iter()
-            .fold(Outcome::default(), add))
+        self.send_each(position, vec![(to, modify)]).await?.pop().flatten().ok_or(Halt::Moved)
+    }
+
+    /// Executes a statement once for each key of its shards, whichever shard has that by then.
+    async fn change_all(&mut self, position: usize, spread: Spread) -> Result<Outcome, Halt> {
+        let (update, mut sum) = (without_upsert(&spread.modify), Outcome::default());
+        let map = &self.target.collection.shards;
+        let keys_of =
+            |to: &Address| map.get(to.shard.number).map_or(Keys::ALL, |it| it.keys.clone());
+        let mut left = Vec::from_iter(spread.shards.iter().map(|to| (*to, keys_of(to), false)));
+        while !left.is_empty() {
+            let request = |(to, Keys { start, end }, is_part): &(Address, Keys, bool)| {
+                let within = is_part.then(|| KeyRange { start: start.to_vec(), end: end.to_vec() });
+                (*to, Modify { within, ..update.clone() })
+            };
+            let outcomes = self.send_each(position, left.iter().map(request).collect()).await?;
+            let current = self.docs.router.with_current_shards(&self.target);
+            for ((_, keys, _), outcome) in mem::take(&mut left).into_iter().zip(outcomes) {
+                let Some(Outcome { count, modified, error, .. }) = outcome else {
+                    left.extend(current.collection.shards.owners_of(&keys.start, &keys.end).map(
+                        |it| {
+                            (
+                                Address::of_owner(current.topic_id, it.number),
+                                it.keys.within(&keys),
+                                true,
+                            )
+                        },
+                    ));
+                    continue;
+                };
+                (sum.count, sum.modified) = (sum.count + count, sum.modified + modified);
+                sum.error = sum.error.or(error);
+            }
+        }
+        match spread.home.filter(|_| sum.count == 0 && sum.error.is_none()) {
+            Some(home) => self.send_one(position, home, spread.modify).await,
+            None => Ok(sum),
+        }
     }
 
     /// Probes the shards, and executes the statement at the one with the best match. Starts again
     /// if another write has taken that match. [`millpond_shard::ballot`] explains retries.
-    async fn change_best(
-        &mut self,
-        shards: &[Address],
-        position: usize,
-        mut modify: Modify,
-    ) -> Result<Outcome, Halt> {
+    async fn change_best(&mut self, position: usize, spread: Spread) -> Result<Outcome, Halt> {
         let (router, mut retries) = (self.docs.router, Retries::default());
-        let mut outbid_at = CommitTime::default();
+        let (update, mut outbid_at) = (without_upsert(&spread.modify), CommitTime::default());
         loop {
             let time = router.cluster().cluster_time().max(outbid_at).next();
             router.cluster().observe_cluster_time(time);
             let ballot = Ballot { time, random: router.rt.rand() };
-            modify.step = Some(Step::Probe(ballot));
-            match choose(self.broadcast(shards.to_vec(), position, &modify).await?) {
-                Choice::Finished(outcome) => return Ok(outcome),
-                Choice::Outbid(time) => outbid_at = time,
-                Choice::Shard { shard, rank_max, is_passed } => {
-                    modify.step = Some(Step::Execute { ballot, rank_max });
-                    let request = self.request(&[position], vec![modify.clone().into()]);
-                    let outcome = match self.docs.shards().at_range(shard, &request).await? {
-                        Routed::Reply(written) => {
-                            self.accept(written).pop().ok_or(Malformed("list of outcomes"))?
-                        }
-                        Routed::Gone => return Err(Halt::Gone),
-                        Routed::Split(_) => return Err(Halt::Split),
-                    };
-                    match outcome.offer.as_deref() {
-                        Some(Offer::Outbid(time)) => outbid_at = *time,
-                        _ if outcome.count > 0 || outcome.error.is_some() || is_passed => {
-                            return Ok(outcome);
-                        }
-                        _ => {}
+            let probe = Modify { step: Some(Step::Probe(ballot)), ..update.clone() };
+            let probes = spread.shards.iter().map(|to| (*to, probe.clone())).collect();
+            let offers = Option::<Vec<_>>::from_iter(self.send_each(position, probes).await?);
+            let probed = spread.shards.iter().copied().zip(offers.ok_or(Halt::Moved)?);
+            let execution = match (choose(probed), spread.home) {
+                (Choice::Finished(outcome), _) => return Ok(outcome),
+                (Choice::Nothing, None) => return Ok(Outcome::default()),
+                // The shard makes sure that equal upserts insert only once.
+                (Choice::Nothing, Some(home)) => Some((home, &spread.modify, None, false)),
+                (Choice::Shard { shard, rank_max, is_passed }, _) => {
+                    Some((shard, &update, rank_max, is_passed))
+                }
+                (Choice::Outbid(time), _) => {
+                    outbid_at = time;
+                    None
+                }
+            };
+            if let Some((to, modify, rank_max, is_passed)) = execution {
+                let step = Some(Step::Execute { ballot, rank_max });
+                let outcome =
+                    self.send_one(position, to, Modify { step, ..modify.clone() }).await?;
+                match outcome.offer.as_deref() {
+                    Some(Offer::Outbid(time)) => outbid_at = *time,
+                    _ if outcome.count > 0 || outcome.error.is_some() || is_passed => {
+                        return Ok(outcome);
                     }
+                    _ => {}
                 }
             }
             let why = "other writes keep taking the documents that the statement matches".into();
@@ -376,10 +334,19 @@ impl Rounds<'_> {
     }
 }
 
+fn without_upsert(modify: &Modify) -> Modify {
+    let mut modify = modify.clone();
+    if let Action::Update { upsert, .. } = &mut modify.action {
+        *upsert = false;
+    }
+    modify
+}
+
 /// What follows from the probes of a statement.
 enum Choice {
-    /// An earlier attempt has executed it, or it fails, or nothing matches.
+    /// An earlier attempt has executed it, or it fails.
     Finished(Outcome),
+    Nothing,
     Outbid(CommitTime),
     /// `rank_max` is the rank of the best match at any other shard.
     Shard {
@@ -389,19 +356,23 @@ enum Choice {
     },
 }
 
-fn choose(probed: Vec<(Address, Outcome)>) -> Choice {
-    let (mut matches, mut outbid_at, mut failed) = (Vec::new(), None, None);
+fn choose(probed: impl Iterator<Item = (Address, Outcome)>) -> Choice {
+    let (mut matches, mut outbid_at, mut failed, mut was_passed) = (Vec::new(), None, None, false);
     for (shard, mut outcome) in probed {
         match outcome.offer.take().map(|offer| *offer) {
             _ if outcome.count > 0 => return Choice::Finished(outcome),
             _ if outcome.error.is_some() => failed = failed.or(Some(outcome)),
             Some(Offer::Outbid(time)) => outbid_at = outbid_at.max(Some(time)),
             Some(Offer::Match { rank, key, is_passed }) => {
-                matches.push((rank, key, shard, is_passed))
+                was_passed |= is_passed;
+                matches.push((rank, key, shard, is_passed));
             }
+            Some(Offer::Passed) => was_passed = true,
             Some(Offer::Nothing) | None => {}
         }
     }
+    // Once an attempt has gone beyond the statement at any shard, no other may change a document.
+    matches.retain(|(.., is_passed)| *is_passed == was_passed);
     matches.sort_by(|a, b| (&a.0, &a.1).cmp(&(&b.0, &b.1)));
     let mut matches = matches.into_iter();
     match (failed, outbid_at, matches.next()) {
@@ -410,6 +381,7 @@ fn choose(probed: Vec<(Address, Outcome)>) -> Choice {
         (_, _, Some((.., shard, is_passed))) => {
             Choice::Shard { shard, rank_max: matches.next().map(|(rank, ..)| rank), is_passed }
         }
-        (None, None, None) => Choice::Finished(Outcome::default()),
+        (None, None, None) if was_passed => Choice::Finished(Outcome::default()),
+        (None, None, None) => Choice::Nothing,
     }
 }

@@ -8,17 +8,17 @@ use super::Writes;
 use crate::{error::Result, target::Target};
 use millpond_metadata::catalog::{DROPPED, Departure, Namespace};
 use millpond_runtime::{GroupId, rt::timeout};
-use millpond_shard::{CommitTime, TransactionId, Write, call::CheckUnexecuted};
+use millpond_shard::{CommitTime, ShardId, TransactionId, Write, call::CheckUnexecuted};
 use std::time::Duration;
 
 /// How long after a departure, and for how many of one name, retries are recognised. Drivers retry
 /// as soon as they have a server, and give up after 30 seconds without one.
-const RETRY_MS_MAX: i64 = 10 * 60_000;
+pub(super) const RETRY_MS_MAX: i64 = 10 * 60_000;
 const PREDECESSORS_MAX: usize = 16;
 /// How long a write waits for a dropped collection. If that had executed it, the effect is dropped too.
 const DROPPED_WAIT: Duration = Duration::from_secs(5);
 /// The most results that a core remembers. It then forgets all, and asks again.
-const REMEMBERED_MAX: usize = 4096;
+pub(super) const REMEMBERED_MAX: usize = 4096;
 
 impl Writes<'_> {
     /// Fails if a collection that had `name` before `present` has executed some of the write.
@@ -33,7 +33,12 @@ impl Writes<'_> {
             let check = CheckUnexecuted(retry_id, write);
             while let Some(holder) = self.target_with(group) {
                 let is_dropped = holder.collection.namespace.database() == DROPPED;
-                let asked = Box::pin(self.shards().at_shards(holder.shards(), &check));
+                let oldest = CommitTime::from_ms(self.cluster().cluster_ms() - RETRY_MS_MAX);
+                let sealed = holder.collection.shards.sealed_after(oldest.0).into_iter();
+                let sealed = sealed
+                    .map(|it| ShardId { topic_id: holder.topic_id, number: it.number }.into());
+                let shards = Vec::from_iter(holder.shards().chain(sealed));
+                let asked = Box::pin(self.shards().at_shards(shards, &check));
                 let is_answered = match is_dropped {
                     true => timeout(&self.router.rt, DROPPED_WAIT, asked)
                         .await
@@ -69,7 +74,8 @@ impl Writes<'_> {
         let is_due = |(id, it): &(u64, &Departure)| {
             it.is_exact
                 && asked.get(&(*id, session)).is_none_or(|first| number <= *first)
-                && present.and_then(|it| self.router.group_of(it.first_shard().shard))
+                && present
+                    .and_then(|it| Some(catalog.topic_by_id(it.topic_id)?.partitions[0].group))
                     != Some(it.group)
         };
         let recent = catalog.departures_from(name).rev().take(PREDECESSORS_MAX);

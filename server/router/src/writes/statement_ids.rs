@@ -13,7 +13,7 @@
 //!   id         0  0  1  2  4     5  5  6
 //! ```
 //!
-//! The shards here are those before any split, so a split changes no id.
+//! The shards here are the partitions of the topic, so a handover changes no id.
 
 use millpond_shard::Write;
 use std::collections::BTreeMap;
@@ -34,11 +34,11 @@ impl<'a> StatementIds<'a> {
         Self { write, ids: Vec::new(), sequence: 0, counts: BTreeMap::new() }
     }
 
-    /// Numbers the next statement, unless `position` has its id already. `only_shard` is `None`
+    /// Returns the id of a statement, which is the next one or has its id already. `only_shard` is `None`
     /// if the statement has several shards, or none.
-    pub(super) fn assign(&mut self, position: usize, only_shard: Option<u32>) {
-        if position < self.ids.len() {
-            return;
+    pub(super) fn assign(&mut self, position: usize, only_shard: Option<u32>) -> u32 {
+        if let Some(id) = self.ids.get(position) {
+            return *id;
         }
         assert_eq!(position, self.ids.len(), "statements are first routed in their order");
         let index = if let Some(shard) = only_shard.filter(|_| !self.write.ordered) {
@@ -51,6 +51,7 @@ impl<'a> StatementIds<'a> {
             position
         };
         self.ids.push(self.write.id_at(index));
+        self.ids[position]
     }
 
     /// Returns the ids of the statements at these positions, which were assigned.

@@ -2,7 +2,8 @@
 
 use super::Writes;
 use crate::{
-    collection::{options_of, shard_key_of},
+    address::Routed,
+    collection::options_of,
     error::{DocumentError, Result},
     parser::ReadOptions,
     reservation::Reservation,
@@ -121,7 +122,7 @@ impl Writes<'_> {
         recipient: Recipient<'_>,
         write: &Write,
     ) -> Result<millpond_shard::Written> {
-        // Each further round follows a drop or a rename of the collection.
+        // Each further round follows a drop, a rename or the first handover of the collection.
         loop {
             let Some(target) = self.target_of(recipient, write).await? else {
                 // A transaction has seen that the collection is empty.
@@ -140,15 +141,14 @@ impl Writes<'_> {
             }
             let collated = with_options(write, target.collation(), self.rules_of(&target));
             let write = collated.as_ref().unwrap_or(write);
-            if let Some(key) = shard_key_of(&target.collection) {
-                match Box::pin(self.distribute(target, key, write)).await? {
-                    Some(written) => return Ok(written),
-                    None => continue,
+            let collection = &target.collection;
+            if collection.sharding.is_none() && collection.shards.changed_at() == 0 {
+                if let Routed::Reply(written) =
+                    self.shards().at_range(target.first_shard(), write).await?
+                {
+                    return Ok(written);
                 }
-            }
-            // A collection without a shard key has one shard.
-            if let Some(written) = self.shards().at_shard(target.first_shard().shard, write).await?
-            {
+            } else if let Some(written) = Box::pin(self.distribute(target, write)).await? {
                 return Ok(written);
             }
         }
@@ -189,11 +189,8 @@ impl Writes<'_> {
         let (namespace, may_create) = match recipient {
             Recipient::Named { namespace, may_create } => (namespace, may_create),
             Recipient::Exactly(target) => {
-                return self
-                    .metadata()
-                    .check_exists(target.topic_id)
-                    .await
-                    .map(|()| Some(target.clone()));
+                self.metadata().check_exists(target.topic_id).await?;
+                return Ok(Some(self.router.with_current_shards(target)));
             }
         };
         let found = self.metadata().resolve(namespace).await?;

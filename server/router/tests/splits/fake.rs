@@ -8,8 +8,8 @@ use millpond_bson::{
     key::{self, Direction},
 };
 use millpond_metadata::catalog::{
-    Catalog, Collection, CollectionChange, Keys, Namespace, Partition, ShardMap, ShardRange,
-    Sharding,
+    Catalog, Collection, CollectionChange, HandoverPlan, Namespace, NewShard, Partition,
+    ShardChange, ShardMap, ShardStep, Sharding, Topic,
 };
 use millpond_query::{
     Context, Effort, KeyRange,
@@ -41,8 +41,6 @@ use std::{
 };
 
 pub(crate) const NODE: NodeId = NodeId(1);
-/// The partitions of the collection, which the first shards and their parts take in turn.
-const PARTITIONS: u32 = 8;
 /// Documents that a page examines, so that each scan has several.
 const PAGE: usize = 8;
 const NOW_MS: i64 = 1_000_000;
@@ -74,13 +72,14 @@ struct Shard {
 pub(crate) struct Fake {
     pub(crate) router: Rc<Router>,
     catalog: Rc<RefCell<Catalog>>,
-    map: RefCell<ShardMap>,
+    /// The catalog as the shards know it.
+    current: RefCell<Catalog>,
     /// By their numbers, with those that were split.
     shards: RefCell<Vec<Shard>>,
     /// By the number of the request.
     faults: BTreeMap<usize, Fault>,
     requests: Cell<usize>,
-    refusals: Cell<usize>,
+    splits: Cell<usize>,
 }
 
 impl Fake {
@@ -92,77 +91,90 @@ impl Fake {
     ) -> Rc<Self> {
         let (map, mut shards) = (ShardMap::even(count), vec![Shard::default(); count as usize]);
         for document in documents {
-            let owner = &mut shards[map.owner_of(hash_of(&document)).number as usize];
+            let owner = &mut shards[map.owner_of(&hash_of(&document)).number as usize];
             owner.documents.insert(key_of(&document, "_id"), document);
         }
-        let catalog = Rc::new(RefCell::new(new_catalog()));
-        let fake = Rc::new_cyclic(|fake: &Weak<Self>| Self {
+        let catalog = Rc::new(RefCell::new(new_catalog(count)));
+        Rc::new_cyclic(|fake: &Weak<Self>| Self {
             router: new_router(rt, Rc::clone(&catalog), fake.clone()),
+            current: RefCell::clone(&catalog),
             catalog,
-            map: map.into(),
             shards: shards.into(),
             faults: faults.into_iter().collect(),
             requests: Cell::new(0),
-            refusals: Cell::new(0),
-        });
-        fake.publish_map();
-        fake
+            splits: Cell::new(0),
+        })
+    }
+
+    fn topic(&self) -> Topic {
+        self.current.borrow().collection(&orders()).expect("it exists").clone()
+    }
+
+    fn map(&self) -> ShardMap {
+        self.topic().shards().expect("it is a collection").clone()
     }
 
     /// Returns the documents of the current shards, in the order of their `_id`.
     pub(crate) fn documents(&self) -> Vec<Document> {
-        let (map, shards, mut all) = (self.map.borrow(), self.shards.borrow(), BTreeMap::new());
-        for range in map.ranges() {
-            for (key, document) in &shards[range.number as usize].documents {
-                assert_eq!(map.owner_of(hash_of(document)), *range, "{document} is misplaced");
+        let (map, shards, mut all) = (self.map(), self.shards.borrow(), BTreeMap::new());
+        for shard in map.serving() {
+            for (key, document) in &shards[shard.number as usize].documents {
+                assert!(shard.keys.contains(&hash_of(document)), "{document} is misplaced");
                 all.insert(key, document.clone());
             }
         }
         all.into_values().collect()
     }
 
-    /// Returns the ids of the statements that each of `count` initial shards, or a part of it, has
-    /// executed.
+    /// Returns the ids of the statements that the shards of each of `count` partitions have executed.
     pub(crate) fn statement_ids(&self, count: u32) -> Vec<BTreeSet<u32>> {
-        let (map, shards) = (self.map.borrow(), self.shards.borrow());
-        let of_parts = |initial: &ShardRange| {
-            let parts = map.owners_of(initial.keys).iter();
-            parts.flat_map(|it| &shards[it.number as usize].executed).copied().collect()
+        let (map, shards) = (self.map(), self.shards.borrow());
+        let of_partition = |partition| {
+            let own = map.all().iter().filter(|it| it.partition == partition);
+            own.flat_map(|it| &shards[it.number as usize].executed).copied().collect()
         };
-        ShardMap::even(count).ranges().iter().map(of_parts).collect()
+        (0..count).map(of_partition).collect()
     }
 
     pub(crate) fn owner_of(&self, document: &Document) -> u32 {
-        self.map.borrow().owner_of(hash_of(document)).number
+        self.map().owner_of(&hash_of(document)).number
     }
 
     pub(crate) fn requests(&self) -> usize {
         self.requests.get()
     }
 
-    pub(crate) fn refusals(&self) -> usize {
-        self.refusals.get()
+    pub(crate) fn splits(&self) -> usize {
+        self.splits.get()
     }
 
-    fn publish_map(&self) {
-        let mut catalog = self.catalog.borrow_mut();
-        let topic_id = catalog.collection(&orders()).expect("it exists").topic_id;
-        catalog
-            .replace_shard_map(topic_id, self.map.borrow().clone())
-            .expect("it has the partitions");
-    }
-
-    /// Hands the halves of a shard's range to two new shards, with what it has executed.
-    fn split(&self, number: u32) {
-        let (mut map, mut shards) = (self.map.borrow_mut(), self.shards.borrow_mut());
-        let Some(range) = map.ranges().iter().find(|it| it.number == number) else { return };
-        let (Keys { first, last }, next) = (range.keys, shards.len() as u32);
-        *map = map.split(first.midpoint(last), [next, next + 1]).expect("the range is wide");
-        for part in [next, next + 1] {
-            let mut shard = shards[number as usize].clone();
-            shard.documents.retain(|_, it| map.owner_of(hash_of(it)).number == part);
-            shards.push(shard);
+    fn step(&self, step: ShardStep) {
+        let change = ShardChange { topic_id: self.topic().topic_id, step };
+        let mut catalog = self.current.borrow_mut();
+        for record in catalog.plan_shards(&change, 1).expect("it is valid").records {
+            catalog.apply(&record.key, record.value.as_deref()).expect("it was planned");
         }
+    }
+
+    /// Hands the halves of a shard's range to two new shards. Returns false if it is sealed.
+    fn split(&self, number: u32) -> bool {
+        let (map, mut shards) = (self.map(), self.shards.borrow_mut());
+        let Some(source) = map.get(number).filter(|it| it.is_serving()) else { return false };
+        let [first, last] = [&source.keys.start, &source.keys.end]
+            .map(|key| key.first_chunk().copied().map_or(0, u64::from_be_bytes));
+        let start = Bytes::copy_from_slice(&first.midpoint(last).to_be_bytes());
+        let (id, next) = (shards.len() as u64, map.next_number());
+        let targets = vec![NewShard::default(), NewShard { start, ..NewShard::default() }];
+        self.step(ShardStep::Plan(HandoverPlan { id, sources: vec![number], targets }));
+        let (generation, time) = (self.topic().generation(), CommitTime::from_ms(NOW_MS).0);
+        let ends = vec![(number, 0), (next, 0), (next + 1, 0)];
+        self.step(ShardStep::Commit { id, generation, time, ends });
+        for part in [next, next + 1] {
+            let mut documents = shards[number as usize].documents.clone();
+            documents.retain(|_, it| self.owner_of(it) == part);
+            shards.push(Shard { documents, executed: BTreeSet::new() });
+        }
+        true
     }
 
     fn execute(
@@ -171,21 +183,22 @@ impl Fake {
         request: &Request,
     ) -> Result<Response, Error> {
         let fault = self.faults.get(&self.requests.replace(self.requests() + 1)).copied();
-        if fault == Some(Fault::Split) {
-            self.split(number);
-        }
-        if !self.map.borrow().is_current(number, request.epoch.expect("it addresses keys")) {
-            self.refusals.update(|count| count + 1);
-            return Err(ErrorKind::StaleEpoch.into());
+        let is_split = fault == Some(Fault::Split) && self.split(number);
+        self.splits.update(|count| count + usize::from(is_split));
+        if !request.knows_seal && self.map().get(number).is_some_and(|it| !it.is_serving()) {
+            return Err(ErrorKind::Moved.into());
         }
         let response = match (&mut self.shards.borrow_mut()[number as usize], &request.operation) {
             (shard, Operation::Scan(scan)) => Response::Scanned(shard.scan(scan)),
             (shard, Operation::Write(write)) => Response::Written(shard.write(write)),
             (_, Operation::Plan(request)) => Response::Planned(plan(request)),
+            (shard, Operation::LastExecuted(_)) => {
+                Response::Statement(shard.executed.last().copied())
+            }
             (_, other) => panic!("the tests send no {other:?}"),
         };
         if fault == Some(Fault::LoseResponseAndSplit) {
-            self.split(number);
+            self.splits.update(|count| count + usize::from(self.split(number)));
             return Err(Error { kind: ErrorKind::Unavailable("lost".into()), maybe_applied: true });
         }
         Ok(response)
@@ -285,14 +298,17 @@ fn key_of(document: &Document, field: &str) -> Vec<u8> {
     key::encode(document.get(field).expect("each document has it"))
 }
 
-fn hash_of(document: &Document) -> u64 {
-    ShardKey::parse(&pattern()).and_then(|key| key.hash_of(document)).expect("it is valid")
+fn hash_of(document: &Document) -> [u8; 8] {
+    ShardKey::parse(&pattern())
+        .and_then(|key| key.hash_of(document))
+        .expect("it is valid")
+        .to_be_bytes()
 }
 
-fn new_catalog() -> Catalog {
-    let (mut catalog, sharding) =
-        (Catalog::new(), Sharding::even(pattern().into_bytes(), PARTITIONS));
-    let new = Collection { namespace: orders(), uuid: [1; 16], options: Bytes::new(), sharding };
+fn new_catalog(shards: u32) -> Catalog {
+    let (mut catalog, sharding) = (Catalog::new(), Sharding::even(pattern().into_bytes(), shards));
+    catalog.apply(b"version", Some(br#"{"v":1,"cluster":3}"#)).expect("it is valid");
+    let new = Collection::new(orders(), [1; 16], Bytes::new(), sharding);
     for record in
         catalog.plan_collection(&CollectionChange::Create(new), 0, 1).expect("it is valid").records
     {
@@ -387,7 +403,7 @@ impl Cluster for Fake {
     }
 
     fn catch_up(self: Rc<Self>) -> Later<Result<(), Failure>> {
-        self.publish_map();
+        self.catalog.replace(self.current.borrow().clone());
         Box::pin(async { Ok(()) })
     }
 

@@ -6,10 +6,9 @@ mod fake;
 
 use fake::{Fake, Fault, orders};
 use millpond_bson::{Array, Document, array, doc};
-use millpond_query::Code;
 use millpond_router::{Caller, CursorOptions, DocumentError, Documents, ReadOptions, Result};
 use millpond_runtime::sim::Sim;
-use millpond_shard::{Action, Modify, Outcome, ReadConcern, Statement, Write};
+use millpond_shard::{Action, Modify, Outcome, Statement, Write};
 use std::{collections::BTreeSet, fmt::Debug, rc::Rc};
 
 const COUNT: i32 = 60;
@@ -54,7 +53,7 @@ fn check<T: PartialEq + Debug + 'static>(
                     (&expected, &stored),
                     "{shards} shards, {faults:?}"
                 );
-                assert!(fake.refusals() > 0, "the router has not met the split: {faults:?}");
+                assert!(fake.splits() > 0, "no shard was split: {faults:?}");
             }
         }
     }
@@ -82,7 +81,7 @@ fn check_query(stages: Array) -> Vec<Document> {
 }
 
 #[test]
-fn sorted_scan_continues_in_order_at_the_parts() {
+fn sorted_scan_keeps_its_order() {
     // By `_id`, by the index, and by a sort at the router.
     for sort in [
         doc! {"_id": 1},
@@ -202,20 +201,4 @@ fn write_without_a_retry_id_is_not_repeated_after_a_lost_response() {
     let (result, stored, _) = run(1, vec![(0, Fault::LoseResponseAndSplit)], update);
     assert!(matches!(result, Err(DocumentError::Unavailable { maybe_applied: true, .. })));
     assert_eq!(incremented(&stored), [1]);
-}
-
-#[test]
-fn transaction_that_meets_a_split_fails_with_a_transient_error() {
-    let done = Sim::new(1).block_on(fake::NODE, |rt| async move {
-        let (fake, outside) = (Fake::new(rt, 1, [order(1)], vec![(0, Fault::Split)]), caller());
-        let id = outside.transaction_id(1).expect("it has a session");
-        let transactions = fake.router.documents(&outside).transactions();
-        let step = transactions.start_transaction(id, ReadConcern::Committed).expect("it starts");
-        Box::pin(aggregate(fake.router.documents(&step.caller(&outside)), &array![])).await
-    });
-    let result = done.expect("the command ends");
-    assert!(
-        matches!(&result, Err(DocumentError::Failed(it)) if it.code == Code::WRITE_CONFLICT),
-        "{result:?}"
-    );
 }

@@ -88,9 +88,9 @@ fn append(partition: &Partition, leader: &Rc<Leader>, batch: Batch) -> Result<()
     check_continues(partition, leader, &batch)?;
     let disk = if batch.has_documents { DiskUse::Normal } else { DiskUse::Reserve };
     partition.log.admit_with(batch.records.len(), disk).map_err(of_log)?;
-    let end = batch.base_offset.plus(batch.records.count().into());
     let bytes = batch.records.build(None).map_err(unavailable)?;
     let header = Header::parse(&bytes).map_err(unavailable)?;
+    let end = batch.base_offset.plus(u64::from(header.last_offset_delta) + 1);
     let appended = partition.append_with(bytes, header, partition.rt().wall_ms(), disk);
     let (mut appended, log) = (appended.map_err(of_partition)?, partition.log.clone());
     let durable = async move { appended.wait_durable(&log).await.map_err(of_partition) };

@@ -4,7 +4,7 @@
 //! record fails, instead of leaving its event out.
 
 use crate::{
-    execution::Execution,
+    execution::{Execution, Stage},
     failure::{Result, of_log, unavailable},
     isolation,
 };
@@ -46,15 +46,15 @@ pub(crate) async fn read(shard: &Execution<'_>, request: ReadChanges) -> Result<
     }
     let start = Start::find(shard, request.from, request.after).await?;
     let from = start.offset;
-    if request.wait_ms > 0 && shard.replica.applied() <= from {
+    if request.wait_ms > 0 && shard.life.stage == Stage::Serving && shard.replica.applied() <= from
+    {
         let (limit, applied) = (request.wait_ms.into(), shard.leader.wait_applied(from.plus(1)));
         timeout(shard.rt(), Duration::from_millis(limit), applied).await.unwrap_or(Ok(()))?;
     }
     // The stream continues once the catalog says up to which time the collection had its name.
     shard.check_unfenced()?;
     let backlog = shard.replica.storage().backlog();
-    let (state, bytes_max) =
-        (shard.replica.storage().state(), BYTES_MAX.min(request.bytes_max as usize));
+    let (state, bytes_max) = (shard.applied(), BYTES_MAX.min(request.bytes_max as usize));
     let mut records = Records::new(shard, from..state.end, bytes_max);
     let (mut page, mut bytes) = (Changes { next: from, ..Changes::default() }, 0);
     while bytes < bytes_max
@@ -81,7 +81,7 @@ pub(crate) async fn read(shard: &Execution<'_>, request: ReadChanges) -> Result<
     }
     page.has_more = bytes >= bytes_max && page.next < state.end;
     if !page.has_more {
-        page.closed = backlog.closed(state.time.max(request.close.unwrap_or_default()));
+        page.closed = backlog.closed(shard.closed_after(state, request.close));
     }
     Ok(Response::Changes(page))
 }
@@ -101,7 +101,7 @@ impl Start {
         known: Option<Offset>,
         after: CommitTime,
     ) -> Result<Self> {
-        let state = shard.replica.storage().state();
+        let state = shard.applied();
         if let Some(offset) = known.or((after >= state.time).then_some(state.end)) {
             return Ok(Self { offset, is_probe: false });
         }

@@ -16,7 +16,7 @@ use std::{ops::Range, time::Duration};
 /// How long a request waits for the outcome of prepared transactions.
 const TRANSACTIONS_END_WITHIN: Duration = Duration::from_secs(4);
 /// How long the running writes may go on. Those that take longer fail at their next change.
-const WRITES_END_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const WRITES_END_WITHIN: Duration = Duration::from_secs(1);
 
 /// Closes a generation. Returns the totals, and a time that none of its changes exceeds.
 ///
@@ -70,7 +70,19 @@ pub(crate) async fn check_unexecuted(
     Ok(Response::Transaction(Status::Done))
 }
 
-async fn within<T>(shard: &Execution<'_>, drain: impl Future<Output = Result<T>>) -> Result<T> {
+/// Returns the id of the last statement of a retryable write that has changed a document.
+pub(crate) async fn last_executed(
+    shard: &Execution<'_>,
+    retry_id: TransactionId,
+) -> Result<Response> {
+    let history = shard.replica.storage().history(&retry_id, 0..0).await?;
+    Ok(Response::Statement(history.last_statement()))
+}
+
+pub(crate) async fn within<T>(
+    shard: &Execution<'_>,
+    drain: impl Future<Output = Result<T>>,
+) -> Result<T> {
     let drained = timeout(shard.rt(), TRANSACTIONS_END_WITHIN, drain).await;
     drained.unwrap_or_else(|_| Err(unavailable("one of its transactions waits for another node")))
 }

@@ -261,7 +261,7 @@ impl Directory {
     }
 
     fn owner(&self, group: GroupId) -> Option<Owner> {
-        Some(Owner::new(group, self.log.installs(group)?, || self.driver.stored_replica_id(group)))
+        Owner::of(&self.log, group, || self.driver.stored_replica_id(group))
     }
 
     fn stored(&self, group: GroupId) -> Option<IncarnationInfo> {
@@ -317,6 +317,21 @@ impl Directory {
         if let Some(trees) = self.index_trees.borrow_mut().remove(&group) {
             trees.retain(|_, _| false);
         }
+    }
+
+    /// Drops the documents of a retired shard, if its log was trimmed since they were stored.
+    pub fn forget_trimmed(self: &Rc<Self>, group: GroupId) {
+        let current = self.owner(group).map(|owner| owner.encode());
+        if self.stored(group).zip(current).is_some_and(|(stored, owner)| stored.owner != owner) {
+            self.remove(group);
+            self.wake(group);
+        }
+    }
+
+    /// Returns the free disk space beyond the reserve; `None` if it cannot be measured.
+    pub(crate) async fn spare_bytes(&self) -> Option<u64> {
+        let space = self.rt().space(&self.settings.path).await.ok()?;
+        Some(space.free.saturating_sub(self.settings.disk_reserve_bytes))
     }
 
     /// Adds this directory's metrics to those of the core.

@@ -10,7 +10,8 @@ use crate::{
     replica::Replica,
     workspace::Workspace,
 };
-use millpond_bson::{Document, DocumentRef, ObjectId};
+use millpond_bson::{Document, DocumentRef, ObjectId, key};
+use millpond_metadata::catalog::Keys;
 use millpond_partition::{NodeError, Partition};
 use millpond_query::{Context, index::IndexId};
 use millpond_resources::{
@@ -23,8 +24,10 @@ use millpond_shard::{
     ballot::Ballots,
     entry::Entry,
     evaluate::Plan,
+    handover::LogEnd,
     indexes::Phase,
     stage_cache::StageCache,
+    state::State,
     time::{FUTURE_MS_MAX, UNAWAITED_MS_MAX},
     transaction::{Membership, View, write_conflict},
 };
@@ -51,6 +54,31 @@ pub struct Tenure {
     pub since: CommitTime,
 }
 
+/// The place of a shard in the shard map of its collection.
+#[derive(Clone, Default)]
+pub struct Life {
+    /// How far it has come.
+    pub stage: Stage,
+    /// The time of the handover that gave it its keys.
+    pub born: CommitTime,
+    /// Its keys, if they are those of `_id`, and other shards have some.
+    pub ids: Option<Keys>,
+}
+
+/// See [`millpond_metadata::catalog::ShardMap`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Stage {
+    /// It receives copies.
+    Filling,
+    /// It owns its keys, unless its log has frozen it.
+    #[default]
+    Serving,
+    /// Its changes end here, at the time of a handover.
+    Sealed(LogEnd),
+    /// Its documents are gone.
+    Retired,
+}
+
 /// What the shards need to know of their node.
 pub trait Host {
     /// Returns a partition if this core owns it.
@@ -69,6 +97,8 @@ pub trait Host {
     fn namespace(&self, group: GroupId) -> String;
     /// What the local catalog says of a shard's collection; `None` if that is dropped.
     fn tenure(&self, group: GroupId) -> Option<Tenure>;
+    /// What the local catalog says of the shard itself.
+    fn life(&self, group: GroupId) -> Life;
     /// Whether this region may accept writes as a home.
     fn has_lease(&self) -> bool;
     /// An empty charge to the memory of queries.
@@ -133,6 +163,8 @@ pub struct Execution<'a> {
     pub(crate) leader: Rc<Leader>,
     /// The collection when the request arrived; `None` if it is dropped.
     tenure: Option<Tenure>,
+    /// The shard at the same moment.
+    pub(crate) life: Life,
     /// The transaction of the request. A write may advance or pin its view.
     pub(crate) membership: Cell<Option<Membership>>,
     /// The lock of [`crate::locks::Resource::Search`], while the running statement has it.
@@ -151,6 +183,7 @@ impl<'a> Execution<'a> {
         membership: Option<Membership>,
     ) -> Result<Self> {
         let (tenure, mut waited) = (host.tenure(partition.group), Duration::ZERO);
+        let mut life = host.life(partition.group);
         loop {
             let obstacle = match partition.serves() {
                 _ if partition.is_transferring() => "its leadership is being transferred",
@@ -163,8 +196,12 @@ impl<'a> Execution<'a> {
                 }
                 Ok(term) => {
                     let replica = directory.replica(partition.group)?;
-                    let log_end = partition.state().map_err(of_partition)?.end_offset;
-                    if let Some(leader) = replica.lead(term, log_end)? {
+                    let log = partition.state().map_err(of_partition)?;
+                    if let Some(leader) = replica.lead(term, log.end_offset)? {
+                        // The catalog of a former follower can be behind its log.
+                        if log.start_offset > Offset(0) {
+                            life.stage = Stage::Retired;
+                        }
                         return Ok(Self {
                             host,
                             evaluator,
@@ -174,6 +211,7 @@ impl<'a> Execution<'a> {
                             replica,
                             leader,
                             tenure,
+                            life,
                             membership: Cell::new(membership),
                             search_lock: Cell::new(None),
                         });
@@ -236,20 +274,57 @@ impl<'a> Execution<'a> {
         let last = &self.resources.last_object_id;
         let unique = last.get().map_or_else(|| self.rt().rand(), |last| last.wrapping_add(1));
         last.set(Some(unique));
-        ObjectId::new((self.host.now_ms() / 1000) as u32, unique)
+        let id = ObjectId::new((self.host.now_ms() / 1000) as u32, unique);
+        // The shard may begin at an `_id` of this second, or of a clock that is ahead.
+        match self.life.ids.as_ref().filter(|keys| *keys.start > *key::encode(id)) {
+            Some(Keys { start, .. }) => {
+                let first = start.last_chunk().map_or(id, |bytes| ObjectId(*bytes));
+                ObjectId::new(first.seconds().saturating_add(1), unique)
+            }
+            None => id,
+        }
     }
 
     /// Fails unless the request may change the collection. Call it before staging a record, without
     /// an await in between.
     pub(crate) fn check_open(&self) -> Result<()> {
         let tenure = self.tenure.ok_or_else(|| write_conflict("the collection was dropped"))?;
-        self.check_unfenced()?;
-        self.leader.pending(|pending| pending.observe(tenure.since))
+        match self.life.stage {
+            Stage::Serving => self.check_unfenced()?,
+            Stage::Filling => return Err(unavailable("its shard does not serve yet")),
+            Stage::Sealed(_) | Stage::Retired => return Err(ErrorKind::Moved),
+        }
+        self.leader.pending(|pending| pending.observe(tenure.since.max(self.life.born)))
+    }
+
+    /// Fails while a handover of the shard's keys may have committed without its knowledge.
+    pub(crate) fn check_unfrozen(&self) -> Result<()> {
+        let is_frozen = self.leader.pending(|pending| pending.state().is_frozen)?;
+        if is_frozen { self.check_unfenced() } else { Ok(()) }
+    }
+
+    /// Returns the state after the applied records, without those that follow a seal.
+    pub(crate) fn applied(&self) -> State {
+        let state = self.replica.storage().state();
+        match self.life.stage {
+            Stage::Sealed(seal) => State { end: state.end.min(seal.offset), ..state },
+            _ => state,
+        }
+    }
+
+    /// Returns the time after which all records that follow `applied` are logged, once the request
+    /// has closed the time `close`.
+    pub(crate) fn closed_after(&self, applied: State, close: Option<CommitTime>) -> CommitTime {
+        match self.life.stage {
+            Stage::Sealed(seal) => seal.time,
+            _ => applied.time.max(close.unwrap_or_default()),
+        }
     }
 
     /// Fails if the collection is losing the name by which the request has found it.
     pub(crate) fn check_unfenced(&self) -> Result<()> {
-        let Some(Tenure { generation, .. }) = self.tenure else { return Ok(()) };
+        let tenure = self.tenure.filter(|_| self.life.stage == Stage::Serving);
+        let Some(Tenure { generation, .. }) = tenure else { return Ok(()) };
         let fence = self.leader.pending(|pending| pending.state().fence_of(generation))?;
         fence.map_or(Ok(()), |fence| Err(ErrorKind::Closed(fence)))
     }

@@ -86,6 +86,12 @@ async fn edit<T>(
         let set = shard.indexes_for_write().await?;
         let mut definitions = set.definitions.clone();
         let output = change(&mut definitions)?;
+        if shard.life.ids.is_some()
+            && definitions.all.iter().any(|it| it.index.refuses_duplicates())
+        {
+            let message = "a collection that is split by _id cannot have a unique index: merge its shards first";
+            return Err(Error::new(Code::CANNOT_CREATE_INDEX, message).into());
+        }
         let record = definitions.encode();
         if record == set.definitions.encode() {
             return Ok(output);

@@ -7,7 +7,7 @@
 
 use crate::{
     append,
-    execution::Execution,
+    execution::{Execution, Stage},
     failure::Result,
     leader::Counted,
     locks::{Guard, Resource},
@@ -213,12 +213,28 @@ pub(crate) async fn join(shard: &Execution<'_>, membership: Membership) -> Resul
         let leader = &shard.leader;
         leader.wait_until(|| !leader.is_draining()).await?;
         shard.check_open()?;
+        check_age(shard, membership)?;
         let (phase, now) = (Phase::Open(router, began), shard.rt().mono());
         leader.workspaces(|all| {
             all.add(id, || Workspace::new(phase, now, shard.host.query_memory()))
         });
     }
     Ok(shard.workspace(Workspace::charge)??)
+}
+
+/// Fails if the shard is younger than the snapshot of a transaction, and so lacks the versions of that
+/// time. A snapshot on which nothing depends is advanced instead.
+fn check_age(
+    shard: &Execution<'_>,
+    Membership { view, holds_locks, .. }: Membership,
+) -> Result<()> {
+    if view.time >= shard.life.born {
+        return Ok(());
+    } else if view.is_pinned || holds_locks {
+        return Err(write_conflict("the shards have changed since the transaction began").into());
+    }
+    shard.set_view(View { time: shard.life.born, ..view });
+    Ok(())
 }
 
 /// Ends a write of a transaction. One that has locked nothing does not become a participant.
@@ -312,7 +328,10 @@ fn ahead_of_clock(ahead_ms: i64) -> Error {
 /// Fails while the collection is losing its name: at that time, another one may have had the name.
 pub(crate) async fn close(shard: &Execution<'_>, time: CommitTime, scope: Scope<'_>) -> Result<()> {
     let state = shard.replica.storage().state();
-    if time <= state.time {
+    if shard.life.stage != Stage::Serving {
+        // Its changes have ended.
+        return Ok(());
+    } else if time <= state.time {
         let plausible_ms = shard.host.physical_ms() + FUTURE_MS_MAX;
         if state.time.ms() > plausible_ms && time.ms() <= plausible_ms {
             return Err(ahead_of_clock(state.time.ms() - shard.host.physical_ms()).into());

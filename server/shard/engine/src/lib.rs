@@ -15,7 +15,7 @@
 //! Each layer uses only those listed after it:
 //! 1. [`requests`]: [`mod@write`] with [`candidates`], [`index_candidates`], [`index_check`] and
 //!    [`rules`]; [`read`] and [`reduce`], with [`batches`] of each [`row_group`]; [`changes`];
-//!    [`index_commands`]; [`close`]; [`commit`] and
+//!    [`index_commands`]; [`close`], [`handover`] and [`order`]; [`commit`] and
 //!    [`local_commit`]; [`merge`] for the changes of other regions. They share [`versions`],
 //!    [`capped`], the [`planner`] and the [`sample`], the [`legs`] and their [`reader`] with
 //!    [`time_travel`], [`isolation`], the [`page_filter`] and an [`execution`].
@@ -37,6 +37,7 @@ mod cursor;
 pub mod directory;
 mod execution;
 mod failure;
+mod handover;
 mod index_candidates;
 mod index_check;
 mod index_commands;
@@ -49,6 +50,7 @@ mod local_commit;
 mod locks;
 pub mod merge;
 mod nearest;
+pub mod order;
 mod page_filter;
 mod past;
 mod plan_cache;
@@ -69,7 +71,7 @@ mod versions;
 mod workspace;
 mod write;
 
-pub use execution::{Execution, Host, Tenure};
+pub use execution::{Execution, Host, Life, Stage, Tenure};
 pub use shards::Shards;
 pub use storage::Contents;
 pub use storage::session_expiry;

@@ -166,7 +166,7 @@ pub(crate) async fn stats(shard: &Execution<'_>, concern: ReadConcern) -> Result
         return Err(Error::new(Code::INVALID_OPTIONS, message).into());
     }
     let time = read_time(shard, concern, None).await?;
-    Ok(Response::Stats(shard.replica.storage().state().totals, time))
+    Ok(Response::Stats(shard.replica.storage().state().totals, time.max(shard.life.born)))
 }
 
 /// Waits until the store satisfies a read concern, and returns the time to read at.
@@ -186,7 +186,7 @@ async fn read_time(
             catch_up(shard).await?;
             // The commit time of a prepared transaction may be later than this shard's clock.
             isolation::await_acknowledged(shard, None).await?;
-            let time = shard.now().max(applied());
+            let time = shard.now().max(applied()).max(shard.life.born);
             return isolation::settle(shard, time, scope).await.map(|()| time);
         }
         ReadConcern::At(time) => return isolation::settle(shard, time, scope).await.map(|()| time),

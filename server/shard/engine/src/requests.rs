@@ -4,9 +4,9 @@ use crate::{
     changes, close, commit,
     execution::{Execution, Host},
     failure::{of_partition, unavailable},
-    index_commands, isolation,
+    handover, index_commands, isolation,
     local_commit::LocalCommit,
-    read, reduce,
+    order, read, reduce,
     shards::Shards,
     write::Writer,
 };
@@ -20,6 +20,11 @@ use millpond_shard::{
     transaction::{Command, Events, Manifest, Membership, Overdue, Status},
 };
 use std::{pin::pin, time::Duration};
+
+/// How long a request waits at a shard for the catalog to decide its handover, and how often it looks.
+/// Its call holds memory meanwhile, which the handover may need.
+const DECISION_WAIT: Duration = Duration::from_millis(50);
+const DECISION_POLL: Duration = Duration::from_millis(1);
 
 impl Shards {
     /// Executes a request for a shard that this core owns and leads.
@@ -88,15 +93,32 @@ async fn execute(
             return Ok(or(Box::pin(publish(host, group, batch)), expire(timer)).await?);
         }
         Operation::StableOffset => return Ok(or(stable_offset(host, group), expire(timer)).await?),
+        Operation::ReadLog(read) => {
+            return Ok(or(Box::pin(order::read_log(host, group, *read)), expire(timer)).await?);
+        }
         Operation::Transaction(id, Command::CommitLocally(after, manifest)) => {
             let commit = Box::pin(commit_locally(shards, host, *id, *after, manifest));
             return Ok(Response::Transaction(or(commit, expire(timer)).await?));
         }
         _ => {}
     }
-    let shard = or(begin(shards, host, group, request.membership), expire(&mut timer)).await?;
+    let shard = or(admit(shards, host, group, &request), expire(&mut timer)).await?;
     let response = match request.operation {
-        Operation::Publish(_) | Operation::StableOffset => unreachable!("they need no store"),
+        Operation::Publish(_) | Operation::StableOffset | Operation::ReadLog(_) => {
+            unreachable!("they need no store")
+        }
+        Operation::LastExecuted(id) => {
+            Ok(or(Box::pin(close::last_executed(&shard, id)), expire(timer)).await?)
+        }
+        Operation::Freeze(generation) => {
+            Ok(or(Box::pin(handover::freeze(&shard, generation)), expire(timer)).await?)
+        }
+        Operation::Adopt(copies) => {
+            Ok(or(Box::pin(handover::adopt(&shard, copies)), expire(timer)).await?)
+        }
+        Operation::ReadTimes(read) => {
+            Ok(or(Box::pin(order::read_times(&shard, read)), expire(timer)).await?)
+        }
         Operation::Transaction(id, command) => {
             Ok(or(Box::pin(commit::execute(&shard, id, command)), expire(timer)).await?)
         }
@@ -134,6 +156,26 @@ async fn execute(
     };
     // A read that has missed its transaction's own changes must not be returned.
     response.and_then(|response| Ok(isolation::check_joined(&shard).map(|()| response)?))
+}
+
+/// Begins a request once the shard serves it. Waits briefly for the decision on a handover.
+async fn admit<'a>(
+    shards: &'a Shards,
+    host: &'a dyn Host,
+    group: GroupId,
+    request: &Request,
+) -> Result<Execution<'a>, ErrorKind> {
+    let mut waited = Duration::ZERO;
+    loop {
+        let shard = begin(shards, host, group, request.membership).await?;
+        match handover::admit(&shard, request) {
+            Err(ErrorKind::Closed(_) | ErrorKind::Unavailable(_)) if waited < DECISION_WAIT => {}
+            admitted => return admitted.map(|()| shard),
+        }
+        drop(shard);
+        Box::pin(host.evaluator().rt.sleep(DECISION_POLL)).await;
+        waited += DECISION_POLL;
+    }
 }
 
 /// Begins a request at a shard that this core owns and leads.
@@ -187,6 +229,7 @@ async fn commit_locally(
 async fn stable_offset(host: &dyn Host, group: GroupId) -> Result<Response, ErrorKind> {
     let partition = host.partition(group).ok_or(ErrorKind::UnknownShard)?;
     Box::pin(partition.confirm()).await.map_err(of_partition)?;
+    Box::pin(partition.await_order()).await.map_err(of_partition)?;
     Ok(Response::Offset(partition.state().map_err(of_partition)?.stable_offset))
 }
 

@@ -43,6 +43,8 @@ const RESOLVED: Tree = Tree(5);
 const HAS_GAP: u8 = 1;
 const HAS_AUTHORS: u8 = 2;
 const HAS_FENCE: u8 = 4;
+const IS_FROZEN: u8 = 8;
+const HAS_ORDER: u8 = 16;
 /// One second of commit time.
 const SECOND: u64 = 1 << 32;
 /// The times of sessions are rounded down to this, so that a write replaces the entry of the one
@@ -147,8 +149,9 @@ impl Storage {
             let record = record.map_err(unavailable)?;
             let offset = Offset(record.offset);
             if offset >= end {
-                self.has_gap.set(self.has_gap.get() || offset > end);
-                changes.push((offset, Change::decode(&record).map_err(unavailable)?));
+                let change = Change::decode(&record).map_err(unavailable)?;
+                self.has_gap.update(|had| had || offset > end && change.kind != ChangeKind::Order);
+                changes.push((offset, change));
                 end = offset.plus(1);
             }
         }
@@ -229,6 +232,7 @@ impl Storage {
                     let key = session::commit_key(&committed.transaction.session);
                     batch.put(SESSIONS, &key, session_time(change), &committed.encode())?;
                 }
+                (ChangeKind::Order, ..) => {}
                 (ChangeKind::Delete, ..) => batch.delete(DOCUMENTS, &change.key, time)?,
                 (_, Some(document), _) => {
                     Entry::encode(*offset, change.position, document, &mut value);
@@ -266,10 +270,16 @@ impl Storage {
         let mut encoded = Vec::with_capacity(256);
         state.put(&mut encoded);
         let flag = |flag, is_set| if is_set { flag } else { 0 };
-        let (has_gap, has_fence) = (self.has_gap.get(), state.fence.is_some());
-        encoded.push(HAS_AUTHORS | flag(HAS_GAP, has_gap) | flag(HAS_FENCE, has_fence));
+        encoded.push(
+            HAS_AUTHORS
+                | flag(HAS_GAP, self.has_gap.get())
+                | flag(HAS_FENCE, state.fence.is_some())
+                | flag(IS_FROZEN, state.is_frozen)
+                | flag(HAS_ORDER, state.ordered_until.is_some()),
+        );
         self.authors.borrow().put(&mut encoded);
         state.fence.iter().for_each(|fence| fence.put(&mut encoded));
+        state.ordered_until.iter().for_each(|time| time.put(&mut encoded));
         if backlog.count > 0 {
             backlog.put(&mut encoded);
         }
@@ -469,12 +479,14 @@ fn decode_progress(mut encoded: Bytes) -> Result<(State, bool, Authors, Backlog)
         return Ok(Default::default());
     }
     let (mut state, flags): (State, u8) = Wire::take(&mut encoded)?;
-    let authors = match flags & !(HAS_GAP | HAS_FENCE) {
+    let authors = match flags & !(HAS_GAP | HAS_FENCE | IS_FROZEN | HAS_ORDER) {
         0 => Authors::local_until(state.time),
         HAS_AUTHORS => Authors::take(&mut encoded)?,
         _ => return Err(Malformed("progress: it has an unknown flag")),
     };
     state.fence = (flags & HAS_FENCE != 0).then(|| Wire::take(&mut encoded)).transpose()?;
+    state.ordered_until = (flags & HAS_ORDER != 0).then(|| Wire::take(&mut encoded)).transpose()?;
+    state.is_frozen = flags & IS_FROZEN != 0;
     let backlog = if encoded.is_empty() { Backlog::default() } else { Backlog::decode(encoded)? };
     Ok((state, flags & HAS_GAP != 0, authors, backlog))
 }

@@ -34,7 +34,7 @@ pub(crate) fn open(
         return Err(snapshot_too_old());
     }
     let storage = shard.replica.storage();
-    let state = storage.state();
+    let state = shard.applied();
     // A later time could still gain the changes of a prepared transaction, beyond `state.end`.
     let recent = storage.pin(storage.backlog().closed(state.time))?;
     Ok((recent, Replaced::new(time, state.end, &leg.ranges, direction)))

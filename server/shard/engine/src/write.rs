@@ -191,7 +191,8 @@ impl<'a> Writer<'a> {
                 break;
             }
         }
-        Ok((outcomes.finish(), leader.pending(|pending| pending.state())?))
+        let seen = leader.pending(|pending| pending.state())?;
+        Ok((outcomes.finish(), State { time: seen.time.max(shard.life.born), ..seen }))
     }
 
     /// Whether an earlier attempt has executed the running statement without a change.
@@ -248,7 +249,13 @@ impl<'a> Writer<'a> {
                 return Some(Offer::Outbid(time));
             }
         }
-        matches!(step, Step::Probe(_)).then_some(Offer::Nothing)
+        // Only collections without a shard key insert after their probes.
+        let is_passed = modify.shard_key.is_none() && self.is_passed();
+        matches!(step, Step::Probe(_)).then_some(if is_passed {
+            Offer::Passed
+        } else {
+            Offer::Nothing
+        })
     }
 
     /// Offers a document if it matches, instead of changing it.
@@ -551,6 +558,10 @@ impl<'a> Writer<'a> {
         let shard = self.shard;
         shard.check_open()?;
         versions::check_writable(shard)?;
+        if shard.life.ids.as_ref().is_some_and(|keys| !keys.contains(&change.key)) {
+            let message = "an upsert in a split collection must not compute a random _id";
+            return Err(Error::new(Code::SHARD_KEY_NOT_FOUND, message).into());
+        }
         if change.document.is_some() && shard.directory.is_disk_low() {
             return Err(disk_full());
         }

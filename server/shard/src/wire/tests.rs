@@ -125,7 +125,7 @@ fn requests_round_trip() {
             timeout_ms: 5,
             cluster_time: CommitTime(6),
             membership: None,
-            epoch: Some(7),
+            knows_seal: true,
         });
     }
 }

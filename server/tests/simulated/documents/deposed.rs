@@ -51,7 +51,7 @@ fn deposed_leader_serves_only_reads_that_may_be_stale() {
                 timeout_ms: 1_000,
                 cluster_time,
                 membership: None,
-                epoch: None,
+                knows_seal: false,
             };
             sender.send(core.execute_on_shard(group, request).await.is_ok()).unwrap();
         });

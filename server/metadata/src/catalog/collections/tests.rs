@@ -31,12 +31,7 @@ impl Logged {
     fn create(&mut self, name: &str) -> Result<Topic, CatalogError> {
         let uuid = (self.records.len() as u128).to_be_bytes();
         let options = Bytes::from_static(&[5, 0, 0, 0, 0]);
-        self.change(&CollectionChange::Create(Collection {
-            namespace: ns(name),
-            uuid,
-            options,
-            sharding: None,
-        }))?;
+        self.change(&CollectionChange::Create(Collection::new(ns(name), uuid, options, None)))?;
         Ok(self.catalog.collection(&ns(name)).expect("created").clone())
     }
 }

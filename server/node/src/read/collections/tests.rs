@@ -26,8 +26,7 @@ fn run<F: Future<Output = ()> + 'static>(test: impl FnOnce(Node) -> F + 'static)
     let done = Sim::new(1).block_on(NODE, |rt| async move {
         let core = core(rt).await.expect("a first start");
         let namespace = Namespace::parse(TOPIC).expect("valid");
-        let collection =
-            Collection { namespace, uuid: [1; 16], options: Bytes::new(), sharding: None };
+        let collection = Collection::new(namespace, [1; 16], Bytes::new(), None);
         core.change(Change::Collection(CollectionChange::Create(collection)))
             .await
             .expect("created");

@@ -1,9 +1,8 @@
 //! The collections that a change stream covers.
 
-use crate::collection::options_of;
+use crate::{address::Address, collection::options_of, target::Target};
 use millpond_metadata::catalog::{Catalog, Collection, DROPPED, Hold, Namespace, STAGING, Topic};
 use millpond_query::{Code, Error, ResumeToken, TokenKind};
-use millpond_shard::ShardId;
 
 /// The databases whose changes are not reported.
 const INTERNAL: [&str; 5] = ["admin", "config", "local", STAGING, DROPPED];
@@ -79,12 +78,11 @@ impl Coverage {
     }
 
     /// Returns the shards of the covered collections.
-    pub(crate) fn shards(&self, catalog: &Catalog) -> Vec<ShardId> {
+    pub(crate) fn shards(&self, catalog: &Catalog) -> Vec<Address> {
         let of_topic = |topic: &Topic| {
-            let covered = topic.collection.as_deref().filter(|it| self.covers(it));
+            let covered = Target::of(topic).filter(|it| self.covers(&it.collection));
             let covered = covered.filter(|_| catalog.hold_of(topic) != Hold::Locked);
-            let (topic_id, count) = (topic.topic_id, covered.map_or(0, Collection::shard_count));
-            (0..count).map(move |number| ShardId { topic_id, number })
+            Vec::from_iter(covered.iter().flat_map(Target::shards))
         };
         match self {
             Self::Collection(name) => {

@@ -14,17 +14,31 @@ use std::{collections::BTreeMap, sync::Arc};
 /// Memory of a [`Feed`] and of its request, in bytes.
 const FEED_BYTES: usize = 256;
 
+/// The reading of a collection under one name.
+struct Tenure {
+    /// The group of the collection's first partition, which it keeps under any name.
+    group: GroupId,
+    /// The collection under that name.
+    collection: Arc<Collection>,
+    /// The times between which its changes are reported.
+    after: CommitTime,
+    until: CommitTime,
+    /// The lowest number of a shard that has had no feed yet.
+    next_shard: u32,
+}
+
 /// The reading of one shard.
 pub(super) struct Feed {
     pub(super) shard: ShardId,
     /// The id that the collection's topic had under the name that its events report.
-    pub(super) tenure: u64,
-    /// The group of the collection's first shard, which it keeps under any name.
-    group: GroupId,
+    tenure: u64,
     /// The collection under the name that its events report.
     pub(super) collection: Arc<Collection>,
-    /// The last time that is reported; earlier than [`CommitTime::END`] once the name has ended.
-    pub(super) until: CommitTime,
+    /// Whether it reports changes of the indexes. Every shard has them, and the first changes last.
+    is_first: bool,
+    /// The last time that is reported; earlier than [`CommitTime::END`] once the name or the
+    /// shard has ended.
+    until: CommitTime,
     after: CommitTime,
     next: Option<Offset>,
     closed: CommitTime,
@@ -36,6 +50,8 @@ pub(super) struct Feed {
 pub(super) struct Merge {
     /// The position of the client when the stream was opened.
     start: ResumeToken,
+    /// By the ids of their topics.
+    tenures: BTreeMap<u64, Tenure>,
     feeds: Vec<Feed>,
     waiting: BTreeMap<ResumeToken, Event>,
     waiting_bytes: usize,
@@ -44,11 +60,59 @@ pub(super) struct Merge {
     goal: CommitTime,
 }
 
+impl Tenure {
+    /// Brings the unfinished feeds in line with the catalog. Returns `None` if changes are lost.
+    fn follow(&mut self, id: u64, catalog: &Catalog, feeds: &mut Vec<Feed>) -> Option<()> {
+        let is_new = self.next_shard == 0;
+        let is_read = if is_new {
+            self.after >= self.until
+        } else {
+            feeds.iter().all(|it| it.closed >= self.until)
+        };
+        let found = catalog.partition_of(self.group).and_then(|(it, _)| Some((it, it.shards()?)));
+        let Some((topic, map)) = found else {
+            return is_read.then(|| feeds.clear());
+        };
+        let read_until = feeds.iter().map(|feed| feed.closed).min().filter(|_| !is_new);
+        let read_until = read_until.unwrap_or(if is_new { self.after } else { self.until });
+        if read_until < self.until.min(CommitTime(map.retired_until())) {
+            return None;
+        }
+        let collection = Arc::clone(feeds.first().map_or(&self.collection, |it| &it.collection));
+        let first_unread = self.next_shard;
+        for shard in map.all().iter().filter(|it| it.number >= first_unread && !it.is_filling) {
+            let born = CommitTime(shard.birth.time);
+            let after = self.after.max(born);
+            feeds.push(Feed {
+                shard: ShardId { topic_id: topic.topic_id, number: shard.number },
+                tenure: id,
+                collection: Arc::clone(&collection),
+                is_first: shard.keys.start.is_empty(),
+                until: self.until,
+                after,
+                next: (born > CommitTime::default() && after == born)
+                    .then_some(Offset(shard.birth.offset)),
+                closed: after,
+                last_event: CommitTime::default(),
+                has_more: true,
+            });
+            self.next_shard = shard.number + 1;
+        }
+        feeds.retain_mut(|feed| {
+            let Some(shard) = map.get(feed.shard.number) else { return false };
+            feed.shard.topic_id = topic.topic_id;
+            feed.until = shard.seal.map_or(feed.until, |it| feed.until.min(CommitTime(it.time)));
+            feed.closed < feed.until
+        });
+        Some(())
+    }
+}
+
 impl Merge {
     pub(super) fn new(start: ResumeToken) -> Self {
         let horizon = CommitTime(start.passed_time());
-        let (feeds, waiting, goal) = Default::default();
-        Self { start, feeds, waiting, waiting_bytes: 0, horizon, goal }
+        let (tenures, feeds, waiting, goal) = Default::default();
+        Self { start, tenures, feeds, waiting, waiting_bytes: 0, horizon, goal }
     }
 
     pub(super) fn start(&self) -> ResumeToken {
@@ -67,42 +131,56 @@ impl Merge {
         &self.feeds
     }
 
-    pub(super) fn feeds_of(&mut self, tenure: u64) -> impl Iterator<Item = &mut Feed> {
-        self.feeds.iter_mut().filter(move |feed| feed.tenure == tenure)
+    /// The collections that it reads, under the names that their events report.
+    pub(super) fn collections(&self) -> impl Iterator<Item = &Arc<Collection>> {
+        self.tenures.values().map(|tenure| &tenure.collection)
     }
 
-    /// Starts to read the changes that a collection has after a time.
-    pub(super) fn add_feeds(
+    /// Starts to read the changes that a collection has after a time, from the next [`Self::locate`].
+    pub(super) fn begin(
         &mut self,
         tenure: u64,
         group: GroupId,
         collection: &Arc<Collection>,
         after: CommitTime,
     ) {
-        self.feeds.extend((0..collection.shard_count()).map(|number| Feed {
-            shard: ShardId { topic_id: tenure, number },
-            tenure,
-            group,
-            collection: Arc::clone(collection),
-            until: CommitTime::END,
-            after,
-            next: None,
-            closed: after,
-            last_event: CommitTime::default(),
-            has_more: true,
-        }));
+        let (collection, until) = (Arc::clone(collection), CommitTime::END);
+        self.tenures.insert(tenure, Tenure { group, collection, after, until, next_shard: 0 });
     }
 
-    /// Directs the feeds to the present topics of their collections.
+    /// Sets the last time of a tenure.
+    pub(super) fn end(&mut self, tenure: u64, until: CommitTime) {
+        self.tenures.entry(tenure).and_modify(|it| it.until = until);
+        let feeds = self.feeds.iter_mut().filter(|feed| feed.tenure == tenure);
+        feeds.for_each(|feed| feed.until = feed.until.min(until));
+    }
+
+    /// Gives the further events of a tenure other options.
+    pub(super) fn alter(&mut self, tenure: u64, collection: &Arc<Collection>) {
+        let feeds = self.feeds.iter_mut().filter(|feed| feed.tenure == tenure);
+        feeds.for_each(|feed| feed.collection = Arc::clone(collection));
+    }
+
+    /// Directs the feeds to the present topics of their collections, ends those of sealed shards, and
+    /// adds those of new ones.
     ///
     /// # Errors
-    /// A collection that was purged before its changes were read.
+    /// A collection that was purged, or whose shards were retired, before its changes were read.
     pub(super) fn locate(&mut self, catalog: &Catalog) -> Result<(), Arc<Collection>> {
-        self.feeds.retain(|feed| feed.closed < feed.until);
-        for feed in &mut self.feeds {
-            let found = catalog.partition_of(feed.group);
-            feed.shard.topic_id = found.ok_or_else(|| Arc::clone(&feed.collection))?.0.topic_id;
+        let mut by_tenure = BTreeMap::<u64, Vec<Feed>>::new();
+        for feed in std::mem::take(&mut self.feeds) {
+            by_tenure.entry(feed.tenure).or_default().push(feed);
         }
+        let mut finished = Vec::new();
+        for (id, tenure) in &mut self.tenures {
+            let mut feeds = by_tenure.remove(id).unwrap_or_default();
+            tenure
+                .follow(*id, catalog, &mut feeds)
+                .ok_or_else(|| Arc::clone(&tenure.collection))?;
+            finished.extend(feeds.is_empty().then_some(*id));
+            self.feeds.append(&mut feeds);
+        }
+        finished.iter().for_each(|id| drop(self.tenures.remove(id)));
         Ok(())
     }
 
@@ -136,8 +214,7 @@ impl Merge {
                 from: feed.next,
                 close,
                 wait_ms: if close.is_none() { model.wait_ms } else { 0 },
-                // Every shard has the indexes, and the first one changes last.
-                wants_indexes: model.wants_indexes && feed.shard.number == 0,
+                wants_indexes: model.wants_indexes && feed.is_first,
                 ..*model
             };
             (index, feed.shard, request)

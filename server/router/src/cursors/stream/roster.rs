@@ -163,7 +163,7 @@ impl Roster {
     fn arrive(&mut self, arrival: Arrival<'_>, catalog: &Catalog, merge: &mut Merge) {
         let Arrival { topic_id, group, collection, renamed, since } = arrival;
         let (name, began) = (&collection.namespace, CommitTime(renamed.map_or(0, |it| it.time)));
-        merge.add_feeds(topic_id, group, &collection, began.max(since));
+        merge.begin(topic_id, group, &collection, began.max(since));
         match renamed {
             Some(Renamed { from, .. }) if began >= self.since => {
                 let token = removal(began.max(merge.horizon()), collection.uuid);
@@ -220,7 +220,7 @@ impl Roster {
             }
         }
         if self.known.remove(&topic_id).is_some() {
-            merge.feeds_of(topic_id).for_each(|feed| feed.until = until);
+            merge.end(topic_id, until);
         }
         if until < self.since {
             return Ok(());
@@ -249,7 +249,7 @@ impl Roster {
             let now = catalog.topic_by_id(*id).and_then(|topic| topic.collection.as_ref());
             let now = now.ok_or_else(|| purged(&known.namespace))?;
             if now.options != known.options {
-                merge.feeds_of(*id).for_each(|feed| feed.collection = Arc::clone(now));
+                merge.alter(*id, now);
                 modified
                     .push((Event::notice("modify", now, changed_options(known, now)), now.uuid));
                 *known = Arc::clone(now);
@@ -289,7 +289,9 @@ fn check_holder(name: &Namespace, uuid: [u8; 16], catalog: &Catalog) -> Result<(
 }
 
 fn purged(name: &Namespace) -> Error {
-    history_lost(&format!("{name} was dropped and purged before its changes were read"))
+    history_lost(&format!(
+        "{name} was purged, or its former shards have left the history, before its changes were read"
+    ))
 }
 
 fn history_lost(why: &str) -> Error {

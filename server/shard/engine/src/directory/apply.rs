@@ -87,6 +87,10 @@ impl Directory {
     /// Returns the replica of a shard that has records for the shared tasks to apply.
     fn lagging(self: &Rc<Self>, group: GroupId) -> Option<Rc<Replica>> {
         let replica = self.replica(group).ok()?;
+        if let Err(failure) = replica.storage().skip_to(self.log.start_offset(group)?) {
+            replica.set_failure(Some(failure));
+            return None;
+        }
         if !self.has_work(group, &replica) {
             replica.set_failure(None);
             self.driver.set_building(group, false);

@@ -1,0 +1,29 @@
+//! Splits, merges and moves the shards of collections while they are in use.
+//!
+//! All three are one operation, the *handover*: sources give their keys to new shards.
+//!
+//! ```text
+//!   plan -> copy -> follow the log -> freeze -> commit in the catalog -> sealed -> retired
+//! ```
+//!
+//! The sources serve until they freeze, and the targets only after the commit. So one shard serves
+//! each key at each commit time. The partitions of the collection's topic stay as they are: a
+//! *sequencer* merges the logs of their shards by time. Decision 0052 gives the reasons.
+//!
+//! - operators: [`admin`] executes their requests, with a [`border`] for a split
+//! - each core looks after the shards that it leads, in [`duties`]:
+//!   - [`handover`] carries out a plan, and [`copy`] fills its targets
+//!   - [`sequencer`] orders the changes of a partition, as [`merge`] decides
+//!   - [`retire`] drops sealed shards at the end of the history
+
+mod admin;
+mod border;
+mod copy;
+mod duties;
+mod handover;
+mod merge;
+mod retire;
+mod sequencer;
+
+pub use admin::{Elastic, Selector};
+pub use duties::start;
