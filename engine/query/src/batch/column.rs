@@ -1,5 +1,7 @@
 //! The values that one top-level field has in the rows of a batch.
 
+use std::cmp::Ordering;
+
 use millpond_bson::{RawField, ValueRef};
 
 use super::{Row, numbering::Numbering};
@@ -156,6 +158,16 @@ impl Column {
             Comparison::Gte => retain(mask, values, |value| value >= operand),
         }
         true
+    }
+
+    /// Removes the rows whose numbers or dates are on one `side` of another. Any others stay.
+    pub(super) fn remove_beyond(&self, rows: &mut Vec<Row>, limit: ValueRef<'_>, side: Ordering) {
+        if let (Self::Numbers { values, is_dates, .. }, Some((limit, kind))) =
+            (self, as_number(Some(limit)))
+            && *is_dates == (kind == Kind::Date)
+        {
+            rows.retain(|row| values[usize::from(*row)].partial_cmp(&limit) != Some(side));
+        }
     }
 
     /// Estimates the size of a row's field, which has this name.

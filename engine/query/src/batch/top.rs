@@ -57,6 +57,9 @@ impl Top {
         let value_of = |row: &Row| Some(column.get(*row).unwrap_or_default()).filter(is_compared);
         let retain = |rows: &mut Vec<Row>, last: Option<&Value>, limit: Ordering| {
             let Some(last) = last.map(Value::view) else { return };
+            let worse =
+                if direction == Direction::Ascending { Ordering::Greater } else { Ordering::Less };
+            column.remove_beyond(rows, last, worse);
             rows.retain(|row| value_of(row).is_none_or(|value| order(value, last) <= limit));
         };
         let limit = if self.has_more_fields { Ordering::Equal } else { Ordering::Less };

@@ -91,6 +91,8 @@ impl<'a> Reader<'a> {
                 .map(|(recent, replaced)| (recent, Some(replaced)))?,
         };
         let overlay = own_keys(shard, &leg, direction);
+        // After each match, the repeats of its value are skipped.
+        let rows_expected = if leg.seeks.distinct_fields > 0 { 1 } else { rows_expected };
         let cursor = Cursor::new(storage, leg.ranges, direction, documents.time(), rows_expected);
         let this = Self {
             shard,
