@@ -27,6 +27,8 @@ const ELEVATED: (Nanos, Nanos) = (2, 500_000);
 /// one in `LATE_ONE_IN` writes is late.
 const LATE: (Nanos, Nanos) = (4, 1_000_000);
 const LATE_ONE_IN: u64 = 20;
+/// The writes on which a verdict rests, at least. The latencies of fewer are mostly chance.
+const WRITES_MIN: u64 = 10;
 /// Window length in ticks. The baseline is the lowest mean latency in the recent windows.
 const WINDOW_TICKS: u64 = 200;
 /// Number of windows in the baseline.
@@ -47,6 +49,10 @@ impl Throttle {
     #[inline]
     pub(crate) fn record_latency(&self, nanos: Nanos) {
         self.rate.borrow_mut().record_latency(nanos);
+    }
+
+    pub(crate) fn fix_rate(&self, bytes_per_second: u64) {
+        self.rate.borrow_mut().fixed = bytes_per_second;
     }
 
     /// Adjusts the rates. Called on every tick.
@@ -85,11 +91,13 @@ impl Throttle {
 /// Controller that adapts the catch-up rate to commit latency.
 #[derive(Debug)]
 struct CatchUpRate {
+    /// The rate that an operator has set, in bytes per second; 0 if it adapts.
+    fixed: u64,
     share: u64,
     ticks: u64,
     /// Tick at which a sender last queried the rate.
     used: Option<u64>,
-    /// Writes completed since the last tick: count, late count and total latency.
+    /// Writes completed since the last verdict: count, late count and total latency.
     waited: (u64, u64, Nanos),
     /// The longest wait that is not late.
     late_from: Nanos,
@@ -100,6 +108,7 @@ struct CatchUpRate {
 impl Default for CatchUpRate {
     fn default() -> Self {
         Self {
+            fixed: 0,
             share: INITIAL_STEPS,
             ticks: 0,
             used: None,
@@ -121,7 +130,9 @@ impl CatchUpRate {
     /// Adjusts the rate. Called on every tick.
     fn tick(&mut self) {
         self.ticks += 1;
-        let (writers, late, nanos) = std::mem::take(&mut self.waited);
+        let has_enough = self.waited.0 >= WRITES_MIN;
+        let (writers, late, nanos) =
+            if has_enough { std::mem::take(&mut self.waited) } else { (0, 0, 0) };
         let mean = nanos.checked_div(writers);
         let baseline = self.shortest.iter().copied().min().unwrap_or(Nanos::MAX);
         let threshold =
@@ -149,6 +160,9 @@ impl CatchUpRate {
 
     /// Returns the part of the configured rate that a sender may use now, in bytes per second.
     fn allowed(&mut self, bytes_per_second: u64) -> u64 {
+        if self.fixed > 0 {
+            return self.fixed;
+        }
         self.used = Some(self.ticks);
         let share = u128::from(bytes_per_second) * u128::from(self.share) / u128::from(FULL_STEPS);
         (share as u64).max(FLOOR.min(bytes_per_second)).max(1)

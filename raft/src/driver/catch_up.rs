@@ -9,6 +9,12 @@ use crate::{catch_up::CATCH_UP_BYTES_MAX, storage::CatchUpRead};
 use millpond_runtime::{GroupId, Rt};
 
 impl Driver {
+    /// Sets the rate at which replicas catch up, in bytes per second. With 0 it adapts to the latency
+    /// of writes. A follower that would never catch up is still exempt.
+    pub fn set_catch_up_rate(&self, bytes_per_second: u64) {
+        self.0.throttle.fix_rate(bytes_per_second);
+    }
+
     /// Reads the entries a follower is missing and passes them to Raft for sending.
     pub(super) async fn fetch(&self, group: GroupId, wanted: CatchUpRead) {
         let CatchUpRead { low, bytes_max, context } = wanted;

@@ -78,3 +78,17 @@ fn limiter_enforces_rate() {
     assert_eq!(limiter.delay(1_000 * MS, 1 << 20), 500_000_954);
     assert_eq!(limiter.delay(1_000 * MS, 1 << 30), 488_283, "the remainder uses the new rate");
 }
+
+#[test]
+fn a_few_slow_writes_do_not_hold_the_rate_at_the_floor() {
+    let mut rate = CatchUpRate::default();
+    ticks(&mut rate, 10, MS);
+    for _ in 0..200 {
+        rate.record_latency(20 * MS);
+        rate.allowed(RATE);
+        rate.tick();
+    }
+    assert!(rate.allowed(RATE) >= 8 * FLOOR);
+    rate.fixed = 3 * RATE;
+    assert_eq!(ticks(&mut rate, 50, 20 * MS), 3 * RATE, "a fixed rate does not adapt");
+}
