@@ -107,6 +107,9 @@ bank-sim: setup-build ## Simulate transactions on documents and events [SEEDS=50
 backup-sim: setup-build ## Simulate backups, and restores to random times [SEEDS=500 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),500) PARTITIONS=10000 $(SIMULATE_NODES) backups::
 
+elastic-sim: setup-build ## Simulate splits, merges and the balancer [SEEDS=500 FIRST=0, or SEED=]
+	SEEDS=$(or $(SEEDS),500) QUIET_MINUTES=60 $(SIMULATE_NODES) elastic::
+
 region-sim: setup-build ## Simulate replication between regions [SEEDS=500 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),500) $(SIMULATE_NODES) regions::
 

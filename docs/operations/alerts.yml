@@ -270,3 +270,19 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has restored topics in which nothing expires"
           description: "Their projections wait too. Run `millpond restore finish`."
+      - alert: MillpondBalancerRefuses
+        expr: max by (job) (millpond_balancer_refusals) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The balancer of {{ $labels.job }} cannot solve a problem"
+          description: "A core is overloaded, or a replica cannot be replaced. See `millpond cluster balance plan`."
+      - alert: MillpondHandoversUndone
+        expr: sum by (job) (increase(millpond_handovers_undone_total[1h])) > 10
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Splits or merges in {{ $labels.job }} keep failing"
+          description: "Nothing is lost. See `millpond cluster balance plan` and `millpond collection shards`."

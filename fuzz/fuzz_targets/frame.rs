@@ -105,6 +105,7 @@ fn check_frame(frame: &Frame) {
         Rebalance: Rebalance RebalanceReply,
         Starts: Starts Starts,
         Backup: Opaque Opaque,
+        Balance: Opaque Opaque,
         JoinTransaction: JoinTransaction JoinTransactionReply,
         EndTransaction: EndTransaction EndTransactionReply,
         AlterUser: AlterUser Done,

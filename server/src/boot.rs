@@ -191,7 +191,7 @@ pub async fn begin(rt: Runtime, start: Start) -> Result<Option<Started>, StartFa
     millpond_node::verification::start(&core);
     report::start(&core, busy);
     millpond_projections::start(&core);
-    millpond_elastic::start(&core);
+    millpond_elastic::start(&core, busy);
     millpond_backup::start(&core, objects);
     Ok(Some(Started { core, frontend, ports, needs_bootstrap_check }))
 }

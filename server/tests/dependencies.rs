@@ -188,6 +188,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
             "millpond-runtime",
             "millpond-shard",
             "millpond-shard-engine",
+            "millpond-wire",
         ],
         &[],
     ),

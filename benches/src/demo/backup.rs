@@ -1,4 +1,4 @@
-//! The demo's last step: backs up, deletes all data directories, and restores into new servers.
+//! A step of the demo: backs up, deletes all data directories, and restores into new servers.
 
 use super::{PATIENCE, Progress};
 use crate::{

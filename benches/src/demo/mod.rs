@@ -16,6 +16,7 @@
 //! - [`bookings`]: the transactions
 //! - [`statistics`]: the projections
 //! - [`backup`]: all of it again, after a restore
+//! - [`spread`]: a hot collection in a cluster
 //! - [`table`]: the final report
 
 mod backup;
@@ -24,6 +25,7 @@ mod check;
 mod load;
 mod orders;
 mod replay;
+mod spread;
 mod statistics;
 mod table;
 mod verdict;
@@ -165,6 +167,10 @@ async fn demonstrate(args: &DemoArgs, common: &Common) -> Result<Report> {
     let again =
         read_back(&source, &flights, &loaded, (args.partitions as u32, true), &progress).await?;
     report.add_restore(done, again);
+    // A short run does not wait for the balancer.
+    if !is_single && args.records.is_none() {
+        report.add(spread::heat(&loaded.client, &progress).await?);
+    }
     cluster.check_nodes().await?;
     drop(loaded);
     drop(cluster);

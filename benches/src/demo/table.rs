@@ -112,6 +112,11 @@ impl Report {
         }
     }
 
+    pub(super) fn add(&mut self, verdict: Verdict) {
+        self.differences += verdict.checks.iter().filter(|(_, holds)| !holds).count() as u64;
+        self.verdicts.push(verdict);
+    }
+
     /// Adds the result of the same checks after a restore.
     pub(super) fn add_restore(&mut self, done: String, again: Self) {
         let check =

@@ -113,11 +113,13 @@ pub enum Kind {
     FinalizeUpgrade = 40,
     /// Between nodes: a step of a backup or of a restore, as an [`Opaque`].
     Backup = 41,
+    /// Between nodes: a report for the balancer, or a request to it, as an [`Opaque`].
+    Balance = 42,
 }
 
 impl Kind {
     /// The number of kinds, including [`Kind::Unknown`].
-    pub const COUNT: usize = Self::Backup as usize + 1;
+    pub const COUNT: usize = Self::Balance as usize + 1;
 
     /// Whether this is an ordinary client request, as opposed to one for nodes and operators.
     #[must_use]
@@ -150,6 +152,7 @@ impl Kind {
                 | Self::DisownTransaction
                 | Self::WhoLeads
                 | Self::Backup
+                | Self::Balance
         )
     }
 }

@@ -1,6 +1,7 @@
 //! `millpond cluster`: cluster status, health and rebalancing.
 
 use crate::{
+    balance::Balance,
     fail::Result,
     global::Global,
     health::{self, Health},
@@ -17,6 +18,8 @@ use serde_json::json;
 pub(crate) enum Cluster {
     Status(Status),
     Health(Health),
+    #[command(subcommand)]
+    Balance(Balance),
     Rebalance(Rebalance),
     #[command(subcommand)]
     Upgrade(Upgrade),
@@ -41,6 +44,9 @@ impl Cluster {
                 status(&Remote::connect(global).await?.describe_cluster().await?, out)
             }
             Self::Health(args) => args.run(global, out).await,
+            Self::Balance(command) => {
+                command.run(&Remote::connect(global).await?.client, out).await
+            }
             Self::Upgrade(command) => command.run(global, out).await,
             Self::Rebalance(args) => rebalance(
                 &Remote::connect(global).await?.rebalance(args.dry_run).await?,

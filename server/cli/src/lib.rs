@@ -28,6 +28,7 @@
 
 mod admin_command;
 mod backup;
+mod balance;
 mod bench;
 mod can_stop;
 mod certificate;

@@ -159,11 +159,14 @@ async fn show(client: &Client, name: &Namespace, listing: Listing, out: &mut Out
             out.value(&json)?;
         }
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let bound = |name| match json[name].as_object().and_then(|it| it.values().next()) {
-            Some(it) if *it == json!({"$minKey": 1}) => "min".into(),
-            Some(it) if *it == json!({"$maxKey": 1}) => "max".into(),
-            Some(it) => it.get("$oid").map_or_else(|| it.to_string(), text),
-            None => String::new(),
+        let part = |it: &Value| match it {
+            _ if *it == json!({"$minKey": 1}) => "min".into(),
+            _ if *it == json!({"$maxKey": 1}) => "max".into(),
+            _ => it.get("$oid").map_or_else(|| it.to_string(), text),
+        };
+        let bound = |name| {
+            Vec::from_iter(json[name].as_object().iter().flat_map(|it| it.values()).map(part))
+                .join(", ")
         };
         let [number, state, leader, core] =
             ["number", "state", "leader", "core"].map(|it| text(&json[it]));

@@ -5,6 +5,7 @@ import { call, events, useAction, useData } from "./lib/api.js";
 import { current, link } from "./lib/route.js";
 import { Button, Confirmation, Failure, Field, Title, submitted } from "./lib/ui.js";
 import { Backups } from "./pages/backups.js";
+import { Balancer } from "./pages/balancer.js";
 import { Cluster } from "./pages/cluster.js";
 import { Collections } from "./pages/collections.js";
 import { Groups } from "./pages/groups.js";
@@ -25,6 +26,7 @@ const PAGES = [
   ["projections", "Projections", Projections],
   ["slow", "Slow queries", SlowQueries],
   ["cluster", "Cluster", Cluster],
+  ["balancer", "Balancer", Balancer],
   ["backups", "Backups", Backups],
   ["users", "Users", Users],
 ];

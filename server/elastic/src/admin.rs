@@ -5,20 +5,20 @@ use crate::{
     copy::{Shards, refuse},
     handover::check_options,
 };
+use bytes::Bytes;
 use millpond_bson::{Array, Document, DocumentBuilder, Value, ValueRef, compare, doc};
-use millpond_metadata::catalog::{
-    Collection, HandoverFailure, HandoverPlan, Namespace, NewShard, Partition, Shard, ShardChange,
-    ShardStep, Topic,
+use millpond_metadata::{
+    catalog::{
+        Collection, HandoverFailure, HandoverPlan, Namespace, NewShard, Partition, Shard,
+        ShardChange, ShardStep, Topic,
+    },
+    catalog::{KeyPattern, Keys, SHARDS_MAX, ShardMap, Sharding, ZoneRange},
 };
 use millpond_node::Core;
 use millpond_query::Code;
 use millpond_router::{Caller, DocumentError, Result, concurrent::try_join_all, shard_key_of};
 use millpond_runtime::{GroupId, LocalBoxFuture, Rt};
-use millpond_shard::{
-    CommitTime, ReadConcern, ShardId,
-    call::Stats,
-    key::{ShardKey, placement_key},
-};
+use millpond_shard::{CommitTime, ReadConcern, ShardId, call::Stats, key::ShardKey};
 use std::{sync::Arc, time::Duration};
 
 /// How often a command plans its handover if that is interrupted, and the pause in between.
@@ -60,27 +60,34 @@ impl Found {
     fn shard(&self, selector: &Selector) -> Result<&Shard> {
         let map = &self.collection.shards;
         match selector {
-            Selector::Owner(of) if self.shard_key.is_none() && !of.contains_key("_id") => {
-                Err(DocumentError::failed(Code::SHARD_KEY_NOT_FOUND, "the document needs an _id"))
-            }
-            Selector::Owner(of) => Ok(map.owner_of(&placement_key(self.shard_key.as_ref(), of)?)),
+            Selector::Owner(of) => Ok(map.owner_of(&border::key_of(self.shard_key.as_ref(), of)?)),
             Selector::Number(number) => (map.get(*number).filter(|it| it.is_serving()))
                 .ok_or_else(|| refuse(format!("no shard with the number {number} serves"))),
         }
     }
 
-    /// Returns the bound at a key, as MongoDB shows those of chunks.
-    fn bound(&self, key: &[u8]) -> Document {
-        let map = &self.collection.shards;
-        let stored = map.all().iter().find(|it| it.keys.start == key && !it.min.is_empty());
-        let name = self.shard_key.as_ref().map_or_else(|| "_id".into(), ShardKey::hashed_name);
-        let value = match (stored, key.try_into()) {
-            (Some(shard), _) => return Document::from_trusted(shard.min.clone()),
-            (None, Ok(hash)) => Value::from(format!("{:016x}", u64::from_be_bytes(hash))),
-            (None, Err(_)) if key.is_empty() => Value::MinKey,
-            (None, Err(_)) => Value::MaxKey,
-        };
-        doc! {name: value}
+    /// Returns the lower and the upper bound of a shard, as MongoDB shows those of chunks.
+    fn bounds(&self, of: &Shard) -> [Document; 2] {
+        let former = of
+            .former_key
+            .as_ref()
+            .map(|it| ShardKey::parse(&Document::from_trusted(it.0.clone())).ok());
+        let names = border::names_of(former.as_ref().unwrap_or(&self.shard_key).as_ref());
+        let peers = self.collection.shards.all().iter().filter(|it| it.former_key == of.former_key);
+        [&of.keys.start, &of.keys.end].map(|key| {
+            let stored = peers.clone().find(|it| it.keys.start == key && !it.min.is_empty());
+            let value = match (stored, key[..].try_into()) {
+                (Some(shard), _) => return Document::from_trusted(shard.min.clone()),
+                (None, Ok(hash)) => Value::from(format!("{:016x}", u64::from_be_bytes(hash))),
+                (None, Err(_)) if key.is_empty() => Value::MinKey,
+                (None, Err(_)) => Value::MaxKey,
+            };
+            names.iter().map(|name| (name.as_str(), value.clone())).collect()
+        })
+    }
+
+    fn shards<'a>(&self, core: &'a Core) -> Shards<'a> {
+        Shards { core, topic_id: self.topic.topic_id }
     }
 }
 
@@ -95,12 +102,111 @@ impl<'a> Elastic<'a> {
             let found = self.find().await?;
             check_options(&found.collection)?;
             let (number, shard_key) = (found.shard(&shard)?.number, found.shard_key.as_ref());
-            let shards = Shards { core: self.core, topic_id: found.topic.topic_id };
             let upper = match &middle {
-                Some(middle) => border::beginning_at(shard_key, middle)?,
-                None => border::median(shards, number, shard_key).await?,
+                Some(middle) => border::at_bound(shard_key, middle)?,
+                None => border::after_part(found.shards(self.core), number, shard_key, 0.5).await?,
             };
             self.hand_over(&found, vec![number], vec![NewShard::default(), upper]).await
+        })
+    }
+
+    /// Splits a shard where another one is to begin.
+    pub(crate) async fn split_at(self, number: u32, upper: NewShard) -> Result<()> {
+        self.hand_over(&self.find().await?, vec![number], vec![NewShard::default(), upper]).await
+    }
+
+    /// Gives a part of a shard's load to a new one on some core. `keys` is an ascending sample of that
+    /// load; without one, each document counts the same.
+    pub(crate) async fn split_off(
+        self,
+        number: u32,
+        part: f64,
+        keys: &[Bytes],
+        (node, log_dir): (u64, u16),
+    ) -> Result<()> {
+        let found = self.find().await?;
+        let (shards, kept) = (found.shards(self.core), 1.0 - part);
+        let mut beyond = keys.iter().skip((kept * keys.len() as f64) as usize);
+        let upper = match beyond.find(|key| Some(*key) > keys.first()) {
+            Some(key) => border::from_id(shards, number, key).await?,
+            None => border::after_part(shards, number, found.shard_key.as_ref(), kept).await?,
+        };
+        self.split_at(number, NewShard { node: Some(node), log_dir: Some(log_dir), ..upper }).await
+    }
+
+    pub(crate) async fn merge_with_next(self, number: u32) -> Result<()> {
+        let found = self.find().await?;
+        let keys = &found.shard(&Selector::Number(number))?.keys;
+        self.merge_keys(&found, &keys.start, &found.collection.shards.owner_of(&keys.end).keys.end)
+            .await
+    }
+
+    /// Gives the collection a shard key with an index, and so many shards of about the same size.
+    pub fn set_key(
+        self,
+        pattern: &'a Document,
+        shards: Option<u64>,
+        is_unique: bool,
+    ) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (found, namespaces) =
+                (self.find().await?, self.core.documents(self.caller).namespaces());
+            let (parsed, is_by_id) =
+                (ShardKey::parse(pattern)?, pattern.as_bytes() == Sharding::BY_ID);
+            check_options(&found.collection)?;
+            if is_by_id && found.shard_key.is_none() {
+                return self.change(&found, ShardStep::KeyById).await;
+            }
+            namespaces.index_shard_key(self.namespace, pattern, is_unique).await?;
+            if found.collection.shard_key().is_some_and(|key| key == pattern.as_bytes()) {
+                return Ok(());
+            }
+            let count =
+                shards.unwrap_or_else(|| namespaces.default_shards()).min(SHARDS_MAX.into());
+            let sources = Vec::from_iter(found.collection.shards.serving().map(|it| it.number));
+            let mut targets = vec![NewShard::default()];
+            if parsed.hashed().is_some() {
+                let starts = ShardMap::even(count as u32);
+                let starts = starts.serving().skip(1).map(|it| it.keys.start.clone());
+                targets.extend(starts.map(|start| NewShard { start, ..NewShard::default() }));
+            } else {
+                let mut sample = Vec::new();
+                for number in &sources {
+                    sample.extend(
+                        border::sample(found.shards(self.core), *number, Some(&parsed)).await?,
+                    );
+                }
+                targets.extend(border::after_parts(
+                    sample,
+                    (1..count).map(|it| it as f64 / count as f64),
+                ));
+            }
+            let key = Some(KeyPattern(pattern.clone().into_bytes()));
+            self.run(&found, HandoverPlan { id: 0, sources, targets, key }).await
+        })
+    }
+
+    /// Binds the keys between two bounds to a zone, or frees them. The balancer then moves them.
+    pub fn set_zone(
+        self,
+        bounds: [Document; 2],
+        zone: Option<&'a str>,
+    ) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let found = self.find().await?;
+            let [lower, upper] =
+                bounds.each_ref().map(|it| border::at_bound(found.shard_key.as_ref(), it));
+            let (lower, upper) = (lower?, upper?);
+            let keys = Keys { start: lower.start, end: upper.start };
+            if lower.min.is_empty() && keys != Keys::ALL {
+                return Err(refuse("with a hashed key, a zone has all keys from MinKey to MaxKey"));
+            }
+            let zone = zone.unwrap_or_default().into();
+            self.change(
+                &found,
+                ShardStep::Zone(ZoneRange { zone, keys, min: lower.min, max: upper.min }),
+            )
+            .await
         })
     }
 
@@ -118,12 +224,14 @@ impl<'a> Elastic<'a> {
         Box::pin(async move {
             let found = self.find().await?;
             let key_at = |bound: &Document| {
-                let mut keys =
-                    found.collection.shards.serving().flat_map(|it| [&it.keys.start, &it.keys.end]);
-                let key = keys.find(|key| compare(&found.bound(key), bound).is_eq());
+                let of = |it: &Shard| {
+                    [it.keys.start.clone(), it.keys.end.clone()].into_iter().zip(found.bounds(it))
+                };
+                let mut keys = found.collection.shards.serving().flat_map(of);
+                let key = keys.find(|(_, own)| compare(own, bound).is_eq()).map(|(key, _)| key);
                 key.ok_or_else(|| refuse(format!("no shard begins or ends at {bound}")))
             };
-            self.merge_keys(&found, key_at(&bounds[0])?, key_at(&bounds[1])?).await
+            self.merge_keys(&found, &key_at(&bounds[0])?, &key_at(&bounds[1])?).await
         })
     }
 
@@ -203,17 +311,20 @@ impl<'a> Elastic<'a> {
             None => "serving",
         };
         let date = |time: u64| ValueRef::DateTime(CommitTime(time).ms());
-        let mut entry = DocumentBuilder::new();
+        let (mut entry, [min, max]) = (DocumentBuilder::new(), found.bounds(shard));
         entry.append_all(&doc! {
             "number": i64::from(shard.number),
             "state": state,
-            "min": found.bound(&shard.keys.start),
-            "max": found.bound(&shard.keys.end),
+            "min": min,
+            "max": max,
+            "group": place.group.0 as i64,
             "partition": i64::from(shard.partition),
             "leader": self.core.leaders.leader_or_preferred(place).0 as i64,
             "replicas": Array::from_iter(place.nodes().into_iter().map(|it| it as i64)),
             "core": i32::from(place.log_dir.0),
         });
+        let zone = found.collection.shards.zone_of(&shard.keys).filter(|_| shard.is_serving());
+        entry.append_some("zone", zone.map(|it| it.zone.as_str()));
         entry.append_some("count", totals.map(|it| it.documents as i64));
         entry.append_some("size", totals.map(|it| it.bytes as i64));
         entry.append_some("since", Some(shard.birth.time).filter(|it| *it > 0).map(date));
@@ -239,15 +350,19 @@ impl<'a> Elastic<'a> {
         self.core.documents(self.caller).metadata().change_shards(change).await
     }
 
-    /// Plans a handover and waits for its end. Plans it again if it was only interrupted.
     async fn hand_over(
         self,
         found: &Found,
         sources: Vec<u32>,
         targets: Vec<NewShard>,
     ) -> Result<()> {
+        self.run(found, HandoverPlan { id: 0, sources, targets, key: None }).await
+    }
+
+    /// Plans a handover and waits for its end. Plans it again if it was only interrupted.
+    async fn run(self, found: &Found, mut plan: HandoverPlan) -> Result<()> {
         check_options(&found.collection)?;
-        let (mut plan, mut attempts) = (HandoverPlan { id: 0, sources, targets }, 0);
+        let mut attempts = 0;
         loop {
             (plan.id, attempts) = (self.core.rt.rand(), attempts + 1);
             self.change(found, ShardStep::Plan(plan.clone())).await?;

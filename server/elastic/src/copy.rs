@@ -5,11 +5,14 @@
 
 use futures_lite::future::zip;
 use millpond_batch::{DecompressLimits, records};
-use millpond_bson::{Document, key::Direction};
-use millpond_metadata::catalog::{Keys, Topic};
+use millpond_bson::{Document, doc, key::Direction};
+use millpond_metadata::{
+    catalog::Sharding,
+    catalog::{Keys, Topic},
+};
 use millpond_node::Core;
 use millpond_query::{Code, KeyRange, index::Index};
-use millpond_router::{Caller, DocumentError, Result, concurrent::try_join_all, shard_key_of};
+use millpond_router::{Caller, DocumentError, Result, check_shard_key, concurrent::try_join_all};
 use millpond_runtime::{Offset, Rt};
 use millpond_shard::{
     CommitTime, Malformed, Order, ReadChanges, ReadConcern, Scan, ShardCall, ShardId,
@@ -20,6 +23,7 @@ use millpond_shard::{
     order::OFFSETS_MAX,
     record::{Change, ChangeKind},
 };
+use std::time::Duration;
 
 /// Limits of the documents that are read and written at once.
 const PAGE_BYTES: u32 = 512 << 10;
@@ -82,7 +86,11 @@ pub(crate) fn refuse(why: impl std::fmt::Display) -> DocumentError {
 /// The copy of one handover.
 pub(crate) struct Copier<'a> {
     shards: Shards<'a>,
+    /// The shard key of the targets, and its pattern.
     shard_key: Option<ShardKey>,
+    pattern: Option<Document>,
+    /// Whether the sources have another one, so that an update can move a document.
+    is_new_key: bool,
     sources: Vec<Source>,
     /// In the order of their keys.
     targets: Vec<Target>,
@@ -93,7 +101,10 @@ impl<'a> Copier<'a> {
     pub(crate) fn new(core: &'a Core, topic: &Topic) -> Result<Self> {
         let collection =
             topic.collection.as_ref().ok_or(Malformed("topic without a collection"))?;
-        let (map, pattern) = (&collection.shards, shard_key_of(collection));
+        let map = &collection.shards;
+        let new = map.handover().and_then(|it| it.key.as_ref()).map(|it| &it.0);
+        let pattern = new.or(collection.shard_key()).filter(|it| **it != Sharding::BY_ID);
+        let pattern = pattern.cloned().map(Document::from_trusted);
         let sources = map.handover().into_iter().flat_map(|it| &it.sources);
         let sources = sources.map(|&number| Source { number, next: Offset(0), end: None });
         let targets = map.all().iter().filter(|shard| shard.is_filling);
@@ -102,16 +113,14 @@ impl<'a> Copier<'a> {
             keys: it.keys.clone(),
             end: LogEnd::default(),
         });
-        let this = Self {
+        Ok(Self {
             shards: Shards { core, topic_id: topic.topic_id },
             shard_key: pattern.as_ref().map(ShardKey::parse).transpose()?,
             sources: sources.collect(),
             targets: targets.collect(),
-        };
-        if !this.has_one_source() && this.shard_key.as_ref().is_some_and(|key| !key.hashes_id()) {
-            return Err(refuse("its shard key is not _id, so two shards may have the same _id"));
-        }
-        Ok(this)
+            is_new_key: new.is_some(),
+            pattern,
+        })
     }
 
     pub(crate) fn has_one_source(&self) -> bool {
@@ -142,15 +151,11 @@ impl<'a> Copier<'a> {
 
     async fn indexes_of(&self, source: u32) -> Result<Vec<Document>> {
         let all = self.shards.call(source, &IndexCommand::List).await?.indexes;
-        let is_split_by_id =
-            self.shard_key.is_none() && self.targets.iter().any(|it| it.keys != Keys::ALL);
         for status in &all {
-            let index = Index::parse_listed(&status.spec)?;
             if !status.is_ready {
                 return Err(indexes_changed());
-            } else if is_split_by_id && index.refuses_duplicates() {
-                return Err(refuse(format!("the index {} is unique", index.name())));
             }
+            check_shard_key(self.pattern.as_ref(), &Index::parse_listed(&status.spec)?)?;
         }
         Ok(all.into_iter().map(|status| status.spec).collect())
     }
@@ -169,8 +174,14 @@ impl<'a> Copier<'a> {
                         None => Ok(None),
                     }
                 };
-                let copies = self.divide(page.documents.into_iter().map(Transfer::Document))?;
-                let (read, written) = zip(read, self.send(copies, page.time, 0)).await;
+                let bytes: usize = page.documents.iter().map(Document::byte_len).sum();
+                let rate = shards.core.catalog.borrow().balancing().copy_bytes_per_s;
+                let due = (bytes as u64 * 1_000_000).checked_div(rate).map(Duration::from_micros);
+                let pace = shards.core.rt.sleep(due.unwrap_or_default());
+                let copies =
+                    self.divide(page.documents.into_iter().map(Transfer::Document), false)?;
+                let ((read, ()), written) =
+                    zip(zip(read, pace), self.send(copies, page.time, 0)).await;
                 next = written.and(read)?;
             }
         }
@@ -183,7 +194,15 @@ impl<'a> Copier<'a> {
         let read = async |source: &Source| {
             let end = source.end.map_or(Offset(u64::MAX), |end| end.offset);
             shards
-                .call(source.number, &ReadLog { from: source.next, end, bytes_max: PAGE_BYTES })
+                .call(
+                    source.number,
+                    &ReadLog {
+                        from: source.next,
+                        end,
+                        bytes_max: PAGE_BYTES,
+                        copies_end: Offset(0),
+                    },
+                )
                 .await
         };
         let pages = try_join_all(&shards.core.rt, self.sources.iter().map(read)).await?;
@@ -207,7 +226,9 @@ impl<'a> Copier<'a> {
             }
             is_complete &= source.end.map_or(!page.has_more, |end| source.next >= end.offset);
         }
-        self.send(self.divide(changes.into_iter())?, time, 0).await.map(|()| is_complete)
+        self.send(self.divide(changes.into_iter(), self.is_new_key)?, time, 0)
+            .await
+            .map(|()| is_complete)
     }
 
     /// Ends the writes of a generation at all sources.
@@ -224,14 +245,22 @@ impl<'a> Copier<'a> {
         if self.targets.iter().map(|target| target.end.offset.0).sum::<u64>() > OFFSETS_MAX / 2 {
             return Err(refuse("they have more than a billion documents"));
         }
+        let had: u64 = self.sources.iter().filter_map(|it| Some(it.end?.documents)).sum();
+        if had != self.targets.iter().map(|it| it.end.documents).sum::<u64>() {
+            return Err(refuse("two of them have, or have just had, a document with the same _id"));
+        }
         let sources = self.sources.iter().filter_map(|it| Some((it.number, it.end?)));
         let all = Vec::from_iter(sources.chain(self.targets.iter().map(|it| (it.number, it.end))));
         let time = all.iter().map(|(_, end)| end.time).max().unwrap_or_default();
         Ok((time, all.into_iter().map(|(number, end)| (number, end.offset.0)).collect()))
     }
 
-    /// Returns the copies for each target.
-    fn divide(&self, all: impl Iterator<Item = Transfer>) -> Result<Vec<Vec<Transfer>>> {
+    /// Returns the copies for each target. If documents `may_move`, the others delete them.
+    fn divide(
+        &self,
+        all: impl Iterator<Item = Transfer>,
+        may_move: bool,
+    ) -> Result<Vec<Vec<Transfer>>> {
         let (mut parts, key) = (vec![Vec::new(); self.targets.len()], self.shard_key.as_ref());
         for copy in all {
             let placed = match &copy {
@@ -244,8 +273,15 @@ impl<'a> Copier<'a> {
             if !self.targets.iter().any(has) {
                 return Err(refuse("a source has a document that does not belong to it"));
             }
-            let owners = parts.iter_mut().zip(&self.targets).filter(|(_, target)| has(target));
-            owners.for_each(|(part, _)| part.push(copy.clone()));
+            let elsewhere = match &copy {
+                Transfer::Document(it) if may_move => {
+                    Some(Transfer::Deletion(doc! {"_id": it.get("_id")}))
+                }
+                _ => None,
+            };
+            for (part, target) in parts.iter_mut().zip(&self.targets) {
+                part.extend(if has(target) { Some(&copy) } else { elsewhere.as_ref() }.cloned());
+            }
         }
         Ok(parts)
     }

@@ -27,7 +27,7 @@ enum Duty {
 }
 
 /// Starts the task that gives this core its duties. It has no timer while no collection has any.
-pub fn start(core: &Rc<Core>) {
+pub(crate) fn start(core: &Rc<Core>) {
     let (rt, weak, changes) = (core.rt.clone(), Rc::downgrade(core), core.catalog.changes());
     core.rt.spawn("supervise shards", SchedulingClass::Serve, async move {
         let (running, mut known, mut duties) = (Rc::default(), None, Vec::new());
@@ -35,6 +35,8 @@ pub fn start(core: &Rc<Core>) {
             let (changed, mut pause) = (changes.notified(), Duration::ZERO);
             if known.replace(core.catalog.version()) != Some(core.catalog.version()) {
                 let catalog = core.catalog.borrow();
+                let rate = catalog.balancing().copy_bytes_per_s;
+                core.log_dirs.drivers().for_each(|driver| driver.set_catch_up_rate(rate));
                 duties = catalog.topics().flat_map(duties_of).collect();
                 pause = PAUSE_PER_TOPIC * catalog.topics().count() as u32;
             }

@@ -41,6 +41,9 @@ pub(crate) async fn run(core: Rc<Core>, source: GroupId, id: u64) {
     };
     let result = or(Box::pin(task.commit()), ends_elsewhere).await;
     let Some(topic) = task.topic() else {
+        core.shards
+            .resources()
+            .count(|counters| counters.handovers += u64::from(task.has_committed()));
         return tracing::info!(
             id,
             ms = (core.rt.mono() - began) / 1_000_000,
@@ -51,6 +54,7 @@ pub(crate) async fn run(core: Rc<Core>, source: GroupId, id: u64) {
         result.err().unwrap_or_else(|| interrupted("another command has changed the collection"));
     let is_transient =
         !matches!(&error, DocumentError::Failed(it) if it.code != Code::QUERY_PLAN_KILLED);
+    core.shards.resources().count(|counters| counters.handovers_undone += 1);
     tracing::warn!(topic = topic.name, id, %error, "undoing a handover");
     let failure = HandoverFailure { why: error.to_string(), is_transient };
     if task.change(&topic, ShardStep::Abort { id, failure }).await.is_err() {
@@ -85,6 +89,14 @@ impl Task<'_> {
         let catalog = self.core.catalog.borrow();
         let (topic, _) = catalog.partition_of(self.source)?;
         topic.shards()?.handover().filter(|it| it.id == self.id).map(|_| topic.clone())
+    }
+
+    fn has_committed(&self) -> bool {
+        let catalog = self.core.catalog.borrow();
+        let map = catalog.partition_of(self.source).and_then(|(topic, _)| topic.shards());
+        map.is_some_and(|map| {
+            map.outcomes().iter().any(|it| it.id == self.id && it.failure.is_none())
+        })
     }
 
     async fn change(&self, topic: &Topic, step: ShardStep) -> Result<()> {

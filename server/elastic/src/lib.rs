@@ -11,19 +11,33 @@
 //! *sequencer* merges the logs of their shards by time. Decision 0052 gives the reasons.
 //!
 //! - operators: [`admin`] executes their requests, with a [`border`] for a split
+//! - the [`balancer`] makes such requests by itself, and [`forced`] does for tests
 //! - each core looks after the shards that it leads, in [`duties`]:
 //!   - [`handover`] carries out a plan, and [`copy`] fills its targets
 //!   - [`sequencer`] orders the changes of a partition, as [`merge`] decides
 //!   - [`retire`] drops sealed shards at the end of the history
 
 mod admin;
+mod balancer;
 mod border;
 mod copy;
 mod duties;
+mod forced;
 mod handover;
 mod merge;
 mod retire;
 mod sequencer;
 
 pub use admin::{Elastic, Selector};
-pub use duties::start;
+pub use balancer::{Balancer, Settings, ZoneMember, respond};
+
+use millpond_node::Core;
+use millpond_runtime::{Nanos, Runtime};
+use std::rc::Rc;
+
+/// Starts the tasks of a core. `busy` returns for how long that has worked so far.
+pub fn start(core: &Rc<Core>, busy: fn(&Runtime) -> Nanos) {
+    duties::start(core);
+    forced::start(core);
+    balancer::start(core, busy);
+}

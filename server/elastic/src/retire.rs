@@ -1,4 +1,4 @@
-//! Drops sealed shards at the end of their collection's history.
+//! Lets sealed shards fade at the end of their collection's history, and drops them a day later.
 
 use millpond_metadata::catalog::{Hold, ShardChange, ShardStep};
 use millpond_node::Core;
@@ -10,23 +10,35 @@ use std::{rc::Rc, time::Duration};
 
 /// The shortest time for which a sealed shard is kept. Retries of writes need it for so long.
 const HISTORY_MS_MIN: i64 = 10 * 60_000;
-/// The part of the disk beyond which the sealed shards of a node are kept only for that time.
+/// How long a faded shard is kept, unless the history is shorter. A consumer that has begun to read it
+/// needs its deletes.
+const FADED_MS: i64 = 24 * 3_600_000;
+/// The part of the disk beyond which the sealed shards of a node are kept only for the shortest times.
 const DISK_SHARE: u64 = 10;
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Retires a sealed shard, and those before it, once it is due. Ends when this core no longer leads it.
 pub(crate) async fn run(core: Rc<Core>, partition: Rc<Partition>) {
+    // A new leader waits again, because the catalog does not say when a shard has faded.
+    let mut faded_at = None;
     while partition.serves().is_ok() && !core.lifecycle.is_stopping() {
         let sealed = core.catalog.borrow().shard_of(partition.group).and_then(|(topic, shard)| {
             let seal =
                 shard.seal.filter(|_| topic.shards().is_some_and(|it| !it.is_retired(shard)))?;
-            Some((topic.topic_id, seal.time, topic.settings.documents?.history_ms))
+            let has_faded = topic.shards()?.faded_until() >= seal.time;
+            Some((topic.topic_id, seal.time, has_faded, topic.settings.documents?.history_ms))
         });
-        let Some((topic_id, time, history_ms)) = sealed else { return };
-        let age_ms = core.clock.expiry_ms().map_or(0, |now_ms| now_ms - CommitTime(time).ms());
-        let may_retire = age_ms >= HISTORY_MS_MIN && partition.hold.get() == Hold::None;
-        if may_retire && (age_ms as u64 >= history_ms || is_disk_short(&core).await) {
-            let change = ShardChange { topic_id, step: ShardStep::Retire(time) };
+        let Some((topic_id, time, has_faded, history_ms)) = sealed else { return };
+        let (now_ms, history_ms) = (core.clock.expiry_ms(), history_ms.min(i64::MAX as u64) as i64);
+        faded_at = faded_at.or(now_ms.filter(|_| has_faded));
+        let (step, since_ms, kept_ms) = match faded_at {
+            Some(since_ms) => (ShardStep::Retire(time), since_ms, history_ms.min(FADED_MS)),
+            None => (ShardStep::Fade(time), CommitTime(time).ms(), history_ms),
+        };
+        let age_ms = now_ms.map_or(0, |now_ms| now_ms - since_ms);
+        let may_end = age_ms >= HISTORY_MS_MIN && partition.hold.get() == Hold::None;
+        if may_end && (age_ms >= kept_ms || is_disk_short(&core).await) {
+            let change = ShardChange { topic_id, step };
             if let Err(error) =
                 core.documents(&Caller::default()).metadata().change_shards(change).await
             {

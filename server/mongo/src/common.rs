@@ -59,6 +59,8 @@ pub struct Common<'a> {
     pub read_concern: ReadConcern,
     /// The write concern.
     pub write_concern: Option<WriteConcern>,
+    /// The read preference.
+    pub read_preference: ReadPreference,
     /// Whether only the Stable API may be used.
     pub is_strict: bool,
     /// Whether writes ignore validators. The parsers of the commands check this argument.
@@ -73,7 +75,7 @@ impl<'a> Common<'a> {
             "lsid" => session: Option<Session>,
             "$clusterTime" => cluster_time: Option<ClusterTime>,
             "txnNumber" => txn_number: Option<u64>,
-            "$readPreference" => _: Option<ReadPreference>,
+            "$readPreference" => read_preference: Option<ReadPreference>,
             "readConcern" => read_concern: Option<ReadConcern>,
             "writeConcern" => write_concern: Option<WriteConcern>,
             "maxTimeMS" => time_max: Option<Milliseconds>,
@@ -101,6 +103,7 @@ impl<'a> Common<'a> {
             time_ms_max: time_max.map(|ms| ms.0).filter(|ms| *ms > 0),
             read_concern: read_concern.unwrap_or_default(),
             write_concern,
+            read_preference: read_preference.unwrap_or_default(),
             is_strict: is_strict == Some(true),
             bypasses_validation: bypass.is_some_and(ValueRef::is_truthy),
         };
@@ -215,19 +218,33 @@ impl<'a> Argument<'a> for ClusterTime {
     }
 }
 
-/// A valid read preference. The leader serves every read.
-struct ReadPreference;
+/// Which replicas serve a read. Tags are ignored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReadPreference {
+    /// `secondary`, `secondaryPreferred` or `nearest`.
+    pub accepts_followers: bool,
+    /// `nearest`.
+    pub is_nearest: bool,
+    /// `maxStalenessSeconds`, if it is positive.
+    pub stale_s_max: Option<u32>,
+}
 
 impl<'a> Argument<'a> for ReadPreference {
     fn read(field: Field<'a>, value: ValueRef<'a>) -> Result<Self> {
         read_fields!(field.nested(value)?, {
             "mode" => mode: &str,
             "tags" => _: Option<ArrayRef<'_>>,
-            "maxStalenessSeconds" => _: Option<Number>,
+            "maxStalenessSeconds" => staleness: Option<Number>,
             "hedge" => _: Option<DocumentRef<'_>>,
         });
         let modes = ["primary", "primaryPreferred", "secondary", "secondaryPreferred", "nearest"];
-        one_of("mode", Some(mode), &modes).map(|()| Self)
+        one_of("mode", Some(mode), &modes)?;
+        let seconds = staleness.and_then(|it| it.as_i64()).filter(|seconds| *seconds > 0);
+        Ok(Self {
+            accepts_followers: !mode.starts_with("primary"),
+            is_nearest: mode == "nearest",
+            stale_s_max: seconds.map(|it| u32::try_from(it).unwrap_or(u32::MAX)),
+        })
     }
 }
 

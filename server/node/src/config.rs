@@ -111,6 +111,8 @@ pub struct DocumentConfig {
     pub snapshot_window: Duration,
     /// How long a dropped collection is kept, while the disks have space for it.
     pub drop_grace: Duration,
+    /// For tests: the number of documents at which a shard is split at once.
+    pub split_every: Option<u64>,
     /// Settings of each store, in place of those that follow from the memory plan.
     pub store: Option<StoreConfig>,
 }
@@ -120,6 +122,7 @@ impl Default for DocumentConfig {
         Self {
             snapshot_window: Duration::from_secs(60),
             drop_grace: Duration::from_secs(24 * 3600),
+            split_every: None,
             store: None,
         }
     }

@@ -12,9 +12,12 @@ use crate::{
     shared::Stage,
 };
 use millpond_log::DiskUse;
-use millpond_metadata::catalog::{
-    AccountChange, BackupChange, CatalogError, CollectionChange, LogDirId, META_GROUP, Node,
-    NodeState, Plan, Rename, Replica, ShardChange, ShardStep, Topic, regions::Vote,
+use millpond_metadata::{
+    catalog::Balancing,
+    catalog::{
+        AccountChange, BackupChange, CatalogError, CollectionChange, LogDirId, META_GROUP, Node,
+        NodeState, Plan, Rename, Replica, ShardChange, ShardStep, Topic, regions::Vote,
+    },
 };
 use millpond_partition::{
     CAPACITY_WAIT, Partition,
@@ -74,6 +77,10 @@ pub enum Change {
     Heal,
     /// Spread replicas and leaders evenly; `true` for a dry run.
     Rebalance(bool),
+    /// Replace the settings of the balancer.
+    Balancing(Balancing),
+    /// Make a node a member of a zone, or not.
+    Zone(String, u64, bool),
     /// Change the backup or a restore.
     Backup(Box<BackupChange>),
     /// Raise the cluster version.
@@ -225,6 +232,8 @@ impl Core {
             Change::Backup(c) => {
                 catalog.plan_backup(c, self.config.topics.replication.unwrap_or(0), log_dirs)
             }
+            Change::Balancing(c) => catalog.plan_balancing(c),
+            Change::Zone(zone, node, is_member) => catalog.plan_zone(zone, *node, *is_member),
             Change::Quota(c) => catalog.plan_quota(c),
             Change::User(c) => catalog.plan_user(c),
             Change::Account(c) => catalog.plan_account(c),

@@ -3,9 +3,10 @@
 //! The partition's log then has [order records](millpond_shard::order). A read replaces each with the
 //! changes that it names, in their stored form and with the offsets of the partition.
 //!
-//! The copies with which a shard begins have offsets too, but are passed over while the shards that
-//! they came from can be read. So a running consumer receives nothing twice, and one that starts at
-//! offset 0 receives every document.
+//! The copies with which a shard begins have offsets too, but are passed over until the shards that
+//! they came from have faded. So a running consumer receives nothing twice, and one that starts at
+//! offset 0 receives every document. A faded shard still has its deletes, for a consumer that began
+//! earlier.
 
 use crate::core::Core;
 use bytes::Bytes;
@@ -23,6 +24,7 @@ use millpond_shard::{
 };
 use millpond_wire::messages::{Code, Failure};
 use std::{
+    collections::BTreeSet,
     collections::{BTreeMap, VecDeque},
     sync::Arc,
 };
@@ -48,16 +50,24 @@ pub async fn read(
     }
     // The changes of a retired shard are gone like those that compaction has removed.
     let from = from.max(partition.state()?.start_offset);
-    let is_past_seal = partition.demand.is_ordered()
-        && (core.catalog.borrow().shard_of(partition.group))
-            .is_some_and(|(_, shard)| shard.seal.is_some_and(|seal| seal.offset <= from.0));
+    let sealed = partition.demand.is_ordered().then(|| {
+        let catalog = core.catalog.borrow();
+        let (topic, shard) = catalog.shard_of(partition.group)?;
+        Some((
+            shard.seal?.offset <= from.0,
+            has_faded(topic.shards()?, shard).then_some(shard.number),
+        ))
+    });
+    let (is_past_seal, faded) = sealed.flatten().unwrap_or_default();
     let own_bytes = if is_past_seal { bytes_max.min(ORDER_BYTES) } else { bytes_max };
     let mut own = partition.read(from, own_bytes, any_replica, false).await?;
     // The catalog may not know of the seal yet, so the records decide.
     let mut orders = Vec::new();
     for (index, batch) in own.batches.iter().enumerate() {
         let header = Header::parse(batch).map_err(damaged)?;
-        match order::of_batch(batch).map_err(damaged)? {
+        let (first, count) = (Offset(header.base_offset), header.record_span());
+        let as_run = faded.map(|shard| (first, vec![Run { shard, first, count }]));
+        match order::of_batch(batch).map_err(damaged)?.or(as_run) {
             Some((first, runs)) if orders.len() == index => orders.push((header, first, runs)),
             None if orders.is_empty() => {}
             None => break,
@@ -135,7 +145,13 @@ async fn resolve(
             output.skip_through(last, epoch, ChangeKind::Order);
             continue;
         }
+        let (is_copy, has_faded) = (run.first.0 < shard.birth.offset, has_faded(&map, shard));
+        if is_copy && has_faded {
+            output.skip_through(last, epoch, ChangeKind::Ceiling);
+            continue;
+        }
         let source = sources.entry(run.shard).or_default();
+        source.copies_end = if is_copy { Offset(shard.birth.offset) } else { Offset(0) };
         let id = ShardId { topic_id, number: run.shard };
         loop {
             let record = match source.next(core, &caller, id, run, share).await {
@@ -148,7 +164,17 @@ async fn resolve(
             if change.bytes_max() > output.room && output.read.next > from {
                 return Ok(output.finish());
             }
-            output.push(offset.plus(record.offset - run.first.0), epoch, &change);
+            let at = offset.plus(record.offset - run.first.0);
+            if has_faded && change.kind != ChangeKind::Delete
+                || source.replaced.contains(&record.offset)
+            {
+                output.room = output.room.saturating_sub(change.bytes_max());
+                if output.room == 0 {
+                    output.skip_through(at, epoch, ChangeKind::Ceiling);
+                }
+            } else {
+                output.push(at, epoch, &change);
+            }
             core.rt.yield_if_needed().await;
         }
         output.skip_through(last, epoch, ChangeKind::Ceiling);
@@ -158,11 +184,15 @@ async fn resolve(
 
 /// Whether a run has copies that consumers have received as changes of other shards, or still can.
 fn is_hidden(map: &ShardMap, shard: &Shard, run: Run) -> bool {
-    run.first.0 < shard.birth.offset && shard.birth.time > map.retired_until()
+    run.first.0 < shard.birth.offset && shard.birth.time > map.faded_until()
+}
+
+fn has_faded(map: &ShardMap, shard: &Shard) -> bool {
+    shard.seal.is_some_and(|seal| seal.time <= map.faded_until())
 }
 
 /// Returns the topic id and a shard map that is recent enough for some runs. A consumer may have
-/// passed over a retired shard at another node, so only a current map may hide copies.
+/// passed over a faded shard at another node, so only a current map may hide copies.
 async fn shard_map(
     core: &Core,
     caller: &Caller,
@@ -193,6 +223,9 @@ struct Source {
     next: Offset,
     /// The end of its last run.
     end: Offset,
+    /// The end of its copies while these are read, and those of the loaded ones that are out of date.
+    copies_end: Offset,
+    replaced: BTreeSet<u64>,
 }
 
 impl Source {
@@ -212,14 +245,15 @@ impl Source {
                 return Ok(self.loaded.pop_front_if(|it| it.offset < end.0));
             }
             let from = self.next.max(run.first);
-            let request = ReadLog { from, end: self.end, bytes_max: bytes_max as u32 };
+            let (bytes_max, copies_end) = (bytes_max as u32, self.copies_end);
+            let request = ReadLog { from, end: self.end, bytes_max, copies_end };
             let page = core.documents(caller).shards().at_shard(shard, &request).await;
             let page = page.map_err(unavailable)?.filter(|page| page.next > from);
             let page = page.ok_or_else(|| unavailable("it was renamed, dropped or retired"))?;
             for batch in &page.batches {
                 self.loaded.extend(records_of(batch)?.into_iter().filter(|it| it.offset >= from.0));
             }
-            self.next = page.next;
+            (self.next, self.replaced) = (page.next, page.replaced.iter().map(|it| it.0).collect());
         }
     }
 }

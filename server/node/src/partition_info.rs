@@ -26,10 +26,6 @@ impl Core {
         partitions: &[(&str, u32)],
     ) -> Vec<Result<Bounds, NodeError>> {
         let lookup = |partition: Rc<Partition>, ()| async move {
-            if partition.serves().is_ok() {
-                // After a failure the end is the last one that is known.
-                let _ = partition.await_order().await;
-            }
             let state = partition.state()?;
             Ok(Bounds {
                 start: state.start_offset.0,
@@ -53,6 +49,12 @@ impl Core {
             .collect();
         let requested: Vec<(&str, u32)> =
             partitions.iter().map(|(topic, partition)| (topic.as_str(), *partition)).collect();
+        // After a failure the end is the last one that is known.
+        let order = |it: Rc<Partition>, ()| async move {
+            it.serves().map(|_| ())?;
+            it.await_order().await
+        };
+        self.at_partitions(requested.iter().map(|(topic, at)| (*topic, *at, ())), order).await;
         let bounds = self.bounds_of(&requested).await;
         for (info, bounds) in topics.iter_mut().flat_map(|t| &mut t.partitions).zip(bounds) {
             if let Ok(Bounds { start, end, bytes }) = bounds {

@@ -4,8 +4,12 @@ use crate::core::Core;
 use millpond_metadata::catalog::Keys;
 use millpond_partition::Partition;
 use millpond_resources::{Charge, evaluator::Evaluator};
-use millpond_runtime::{GroupId, Offset, Rt};
-use millpond_shard::{CommitTime, Error, Request, Response, ShardId, handover::LogEnd};
+use millpond_runtime::{GroupId, LocalBoxFuture, Offset, Rt};
+use millpond_shard::{
+    CommitTime, Error, ErrorKind, Request, Response, ShardId,
+    handover::LogEnd,
+    unique::{KeyUses, ProbeKeys},
+};
 use millpond_shard_engine::{Host, Life, Stage, Tenure};
 use std::{pin::Pin, rc::Rc};
 
@@ -76,14 +80,27 @@ impl Host for Core {
         let stage = match shard.seal {
             _ if shard.is_filling => Stage::Filling,
             _ if topic.shards().is_some_and(|map| map.is_retired(shard)) => Stage::Retired,
-            Some(seal) => {
-                Stage::Sealed(LogEnd { offset: Offset(seal.offset), time: CommitTime(seal.time) })
-            }
+            Some(seal) => Stage::Sealed(LogEnd {
+                offset: Offset(seal.offset),
+                time: CommitTime(seal.time),
+                documents: 0,
+            }),
             None => Stage::Serving,
         };
-        let is_by_id = topic.collection.as_ref().is_some_and(|it| it.sharding.is_none());
+        let is_by_id = shard.former_key.is_none()
+            && topic.collection.as_ref().is_some_and(|it| it.shard_key().is_none());
         let ids = (is_by_id && shard.keys != Keys::ALL).then(|| shard.keys.clone());
-        Life { stage, born: CommitTime(shard.birth.time), ids }
+        Life { stage, born: CommitTime(shard.birth.time), is_by_id, ids }
+    }
+
+    fn probe_others(
+        &self,
+        group: GroupId,
+        probe: ProbeKeys,
+    ) -> LocalBoxFuture<'_, Result<Vec<KeyUses>, ErrorKind>> {
+        Box::pin(async move {
+            self.documents(&<_>::default()).shards().probe_others(group, probe).await
+        })
     }
 
     fn has_lease(&self) -> bool {

@@ -77,6 +77,7 @@ impl Core {
                     cluster_time,
                     membership: None,
                     knows_seal: false,
+                    stale_ms_max: None,
                 },
             )
         };

@@ -13,5 +13,5 @@ mod partition;
 pub use error::{CoreStopped, NodeError};
 pub use partition::{
     CAPACITY_WAIT, Demand, EpochEnd, FoundOffset, LAG_ENTRIES_MAX, OffsetTarget, Partition,
-    Pending, Produced, VISIBLE_WAIT, check_length, empty_batch, regional,
+    Pending, Produced, VISIBLE_WAIT, check_length, empty_batch, regional, usage,
 };

@@ -6,6 +6,7 @@ mod lookup;
 mod published;
 pub mod regional;
 mod transactions;
+pub mod usage;
 
 pub use append::{Pending, Produced, check_length, empty_batch};
 pub use demand::Demand;
@@ -51,6 +52,8 @@ pub struct Partition {
     pub regional: Regional,
     /// What its readers need of the shards that serve it.
     pub demand: Demand,
+    /// What it has cost its core lately.
+    pub usage: usage::Usage,
     /// Raft driver, used if the partition is replicated.
     driver: Driver,
     replica: Cell<bool>,
@@ -82,6 +85,7 @@ impl Partition {
             log,
             regional: Regional::default(),
             demand: Demand::default(),
+            usage: usage::Usage::default(),
             driver,
             replica: Cell::new(false),
             hold: Cell::default(),
@@ -159,6 +163,11 @@ impl Partition {
             }
         }
         Ok(term)
+    }
+
+    /// Waits until this replica, which need not lead, has all that was committed before the call.
+    pub async fn read_index(&self) -> Result<(), NodeError> {
+        self.driver.read_index(self.group).await.map(drop).map_err(|_| NodeError::NoLeader)
     }
 
     /// Confirms that this node still leads in `term`, which proves that state read in that term was
@@ -344,7 +353,9 @@ impl Partition {
             return Ok(nothing);
         }
         let limits = ReadLimits { bytes_max, end: end.min(limit) };
-        self.log.read(self.group, from, limits).await.map_err(|e| self.failed(e))
+        let read = self.log.read(self.group, from, limits).await.map_err(|e| self.failed(e))?;
+        self.usage.add_transfer(read.batches.iter().map(|batch| batch.len()).sum());
+        Ok(read)
     }
 
     /// Like [`Partition::read`], but passes over the batches without records that replication

@@ -6,9 +6,16 @@ use millpond_metadata::catalog::Collection;
 /// The option of a collection that makes it a version of a projection.
 pub const PROJECTION_OPTION: &str = "projection";
 
-/// Returns the pattern of a collection's shard key, such as `{user: "hashed"}`, if it is sharded.
+/// Returns the pattern that places a collection's documents, such as `{user: "hashed"}`; `None` for
+/// ranges of `_id`.
 #[must_use]
 pub fn shard_key_of(collection: &Collection) -> Option<Document> {
+    collection.shard_key().cloned().map(Document::from_trusted)
+}
+
+/// Returns the pattern that a collection was sharded by, which may be `{_id: 1}`.
+#[must_use]
+pub fn declared_key_of(collection: &Collection) -> Option<Document> {
     Some(Document::from_trusted(collection.sharding.as_ref()?.key.clone()))
 }
 

@@ -69,6 +69,12 @@ impl DocumentError {
         QueryError::unsupported("sharding a collection that has documents").into()
     }
 
+    /// Whether a collection was not given new shards because it has documents.
+    #[must_use]
+    pub fn is_not_empty(&self) -> bool {
+        matches!((self, Self::not_empty()), (Self::Failed(own), Self::Failed(it)) if *own == it)
+    }
+
     /// Adds whether an earlier attempt or part of the command may have taken effect.
     #[must_use]
     pub fn or_applied(mut self, earlier: bool) -> Self {

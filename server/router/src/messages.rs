@@ -45,6 +45,7 @@ impl Call {
                 | Operation::LastExecuted(_)
                 | Operation::ReadTimes(_)
                 | Operation::ReadLog(_)
+                | Operation::ProbeKeys(_)
                 | Operation::Indexes(_)
                 | Operation::Changes(_) => CallClass::Read,
                 Operation::Close { .. }

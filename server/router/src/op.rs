@@ -2,6 +2,7 @@
 
 use crate::{
     error::{DocumentError, Result},
+    followers::ReadPreference,
     router::{Cluster, Router},
     transaction::Transaction,
 };
@@ -24,6 +25,8 @@ pub struct Caller {
     pub bypasses_validation: bool,
     /// The transaction that the command belongs to: see [`crate::Step::caller`].
     pub transaction: Option<Arc<Transaction>>,
+    /// Which replicas may serve the command's queries, besides the leaders.
+    pub read_preference: Option<ReadPreference>,
     /// What the shards have read for the command so far. A clone counts on its own.
     pub examined: RefCell<Examined>,
 }

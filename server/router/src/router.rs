@@ -103,6 +103,10 @@ pub struct Router {
     pub(crate) asked_predecessors: RefCell<BTreeMap<(u64, SessionId), u64>>,
     /// For a topic and a session: the time of a handover, and a write that has asked its sources.
     pub(crate) asked_sources: RefCell<BTreeMap<(u64, SessionId), (u64, u64)>>,
+    /// The sessions of this core's own transactions that are free, each with its next number.
+    pub(crate) own_sessions: RefCell<Vec<TransactionId>>,
+    /// The followers that have failed to respond, and when they get reads again.
+    pub(crate) avoided_until: RefCell<BTreeMap<NodeId, Nanos>>,
 }
 
 impl Router {
@@ -130,6 +134,8 @@ impl Router {
             recovering: RefCell::default(),
             asked_predecessors: RefCell::default(),
             asked_sources: RefCell::default(),
+            own_sessions: RefCell::default(),
+            avoided_until: RefCell::default(),
             renames: Renames::default(),
             deleted_topics: DeletedTopics::default(),
             rt,

@@ -15,14 +15,18 @@ use crate::{
 use millpond_calls::Destination;
 use millpond_metadata::catalog::{Hosting, Keys, Partition, Topic};
 use millpond_query::{KeyRange, plan::PlanSummary};
-use millpond_runtime::{GroupId, NodeId};
+use millpond_runtime::{GroupId, NodeId, rt::timeout};
 use millpond_shard::{
     CommitTime, Error as ShardError, ErrorKind, Malformed, Operation, ReadConcern, Request,
     Response, ShardCall, ShardId,
     call::Stats,
     transaction::{Command, Membership, Status},
+    unique::{KeyUses, ProbeKeys},
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+/// How long a follower has for a read, before the leader gets that.
+const FOLLOWER_WAIT: Duration = Duration::from_secs(2);
 
 component! {
     /// The leaders of shards, wherever they are.
@@ -81,12 +85,62 @@ impl Shards<'_> {
         }
     }
 
+    /// Sends the probe of a shard to all other shards of its collection.
+    pub async fn probe_others(
+        self,
+        group: GroupId,
+        probe: ProbeKeys,
+    ) -> Result<Vec<KeyUses>, ErrorKind> {
+        let (others, beside) = {
+            let catalog = self.router.catalog.borrow();
+            let (topic, own) = catalog.shard_of(group).ok_or(ErrorKind::UnknownShard)?;
+            let others = topic.serving_shards().filter(|(it, _)| it.number != own.number);
+            let others = others.map(|(it, _)| Address::of_owner(topic.topic_id, it.number));
+            let is_source = topic
+                .shards()
+                .and_then(|it| it.handover())
+                .is_some_and(|it| it.sources.contains(&own.number));
+            (Vec::from_iter(others), is_source.then(|| topic.generation()))
+        };
+        match self.at_shards(others, &ProbeKeys { beside, ..probe }).await {
+            Ok(uses) => uses.ok_or(ErrorKind::UnknownShard),
+            Err(DocumentError::Failed(error)) => Err(error.into()),
+            Err(error) => Err(ErrorKind::Unavailable(error.to_string())),
+        }
+    }
+
+    /// Returns the response of a follower, if the caller accepts one and that serves the operation.
+    async fn attempt_at_follower(self, id: ShardId, operation: Operation) -> Option<Response> {
+        let preference = operation.follower_concern().and(self.caller.read_preference)?;
+        let to = self.router.with_shard(id, |shard, _| {
+            Some(Destination {
+                node: self.router.follower_of(shard, preference)?,
+                log_dir: shard.log_dir.0,
+            })
+        })??;
+        let request = Request {
+            stale_ms_max: Some(preference.stale_ms_max),
+            ..self.request(operation, None, false)
+        };
+        let response = timeout(&self.router.rt, FOLLOWER_WAIT, self.attempt(to, id, request)).await;
+        if matches!(response, Err(_) | Ok(Err(ShardError { kind: ErrorKind::Unavailable(_), .. })))
+        {
+            self.router.avoid_follower(to.node);
+        }
+        response.ok()?.ok()
+    }
+
     async fn attempt_until_served(
         self,
         address: Address,
         operation: &dyn Fn() -> Operation,
     ) -> Result<Routed<Response>> {
         let id = address.shard;
+        if self.caller.read_preference.is_some()
+            && let Some(response) = Box::pin(self.attempt_at_follower(id, operation())).await
+        {
+            return Ok(Routed::Reply(response));
+        }
         let (mut retries, mut failed, mut hint) = (Retries::default(), Vec::new(), None);
         while let Some((to, is_sealed)) = self.router.with_shard(id, |shard, is_sealed| {
             let node = hint.unwrap_or_else(|| self.likely_leader(shard, &mut failed));
@@ -200,7 +254,7 @@ impl Shards<'_> {
             self.time_left().and_then(|left| u32::try_from(left.div_ceil(1_000_000)).ok());
         let (timeout_ms, cluster_time) =
             (left_ms.unwrap_or(u32::MAX), self.cluster().cluster_time());
-        Request { operation, timeout_ms, cluster_time, membership, knows_seal }
+        Request { operation, timeout_ms, cluster_time, membership, knows_seal, stale_ms_max: None }
     }
 
     async fn attempt(
@@ -243,6 +297,7 @@ impl Shards<'_> {
             | Response::Offset(_)
             | Response::Statement(_)
             | Response::Log(_)
+            | Response::KeyUses(_)
             | Response::Times(_) => CommitTime::default(),
         });
         self.count_reads(&response);
@@ -303,10 +358,11 @@ impl Router {
     pub(crate) fn with_current_shards(&self, target: &Target) -> Target {
         let mut target = target.clone();
         let current = self.catalog.borrow().topic_by_id(target.topic_id).and_then(Target::of);
-        if let Some(shards) = current.map(|it| Arc::clone(&it.collection.shards))
-            && !Arc::ptr_eq(&shards, &target.collection.shards)
+        if let Some(Target { collection: now, .. }) = current
+            && !Arc::ptr_eq(&now.shards, &target.collection.shards)
         {
-            Arc::make_mut(&mut target.collection).shards = shards;
+            let known = Arc::make_mut(&mut target.collection);
+            (known.shards, known.sharding) = (Arc::clone(&now.shards), now.sharding.clone());
         }
         target
     }
@@ -321,8 +377,7 @@ impl Router {
                 all.push(*address);
                 continue;
             };
-            let former = target.collection.shards.get(address.shard.number);
-            let Keys { start, end } = former.map_or(Keys::ALL, |shard| shard.keys.clone());
+            let Keys { start, end } = target.collection.shards.keys_of(address.shard.number);
             let keys = KeyRange { start: start.into(), end: end.into() };
             let owners = target.for_read(concern)?.owners_of(&[keys]).into_iter();
             all.extend(owners.filter(|it| seen.insert((it.shard.topic_id, it.shard.number))));

@@ -1,12 +1,14 @@
 //! Inserts, updates and deletes.
 //!
 //! - [`mod@write`] sends statements to a shard, and [`distribute`] to several
+//! - [`ordered`] inserts at several shards with one commit
 //! - [`statement_ids`] numbers them, so that a shard recognises a retry
 //! - [`predecessors`] recognises retries after a drop or a rename
 //! - [`expiry`] deletes expired documents
 
 mod distribute;
 mod expiry;
+mod ordered;
 mod predecessors;
 mod recall;
 mod route;
@@ -15,7 +17,7 @@ pub(crate) mod write;
 
 use crate::{
     indexes::Indexes, metadata::Metadata, namespaces::Namespaces, op::component, parser::Parser,
-    shards::Shards,
+    shards::Shards, transactions::Transactions,
 };
 
 component! {
@@ -26,5 +28,6 @@ component! {
         indexes: Indexes,
         parser: Parser,
         namespaces: Namespaces,
+        transactions: Transactions,
     }
 }

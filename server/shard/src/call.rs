@@ -8,6 +8,7 @@ use crate::{
     response::{Changes, Planned, Response, Scanned, Totals, Written},
     time::CommitTime,
     transaction::{Command, Status, TransactionId},
+    unique::{KeyUses, ProbeKeys},
 };
 use bytes::Bytes;
 use millpond_runtime::Offset;
@@ -99,6 +100,7 @@ calls! {
     Adopt: it => Operation::Adopt(it.clone()), LogEnd: Response::LogEnd(it) => it;
     ReadLog: it => Operation::ReadLog(*it), LogPage: Response::Log(it) => it;
     ReadTimes: it => Operation::ReadTimes(*it), Times: Response::Times(it) => it;
+    ProbeKeys: it => Operation::ProbeKeys(it.clone().into()), KeyUses: Response::KeyUses(it) => it;
     StableOffset: _ => Operation::StableOffset, Offset: Response::Offset(it) => it;
     AwaitTransactions: _ => Operation::AwaitTransactions, (): Response::Transaction(_) => ();
     CheckUnexecuted<'_>: &CheckUnexecuted(retry_id, write) => {

@@ -33,7 +33,11 @@ impl Changed {
             time: change.commit_time(),
             logged: change.time,
             closed,
-            transaction: change.committed.map(|committed| committed.transaction),
+            // A transaction that executes a retryable write is not the client's.
+            transaction: change
+                .committed
+                .filter(|_| change.origin.is_none())
+                .map(|it| it.transaction),
             write_number: change.write_number,
             kind: change.kind,
             document: document.map(Document::detach).unwrap_or_default(),

@@ -42,6 +42,8 @@ pub struct LogEnd {
     pub offset: Offset,
     /// The time of that record.
     pub time: CommitTime,
+    /// The number of its documents.
+    pub documents: u64,
 }
 
 /// Reads committed batches as they are stored.
@@ -53,6 +55,8 @@ pub struct ReadLog {
     pub end: Offset,
     /// The response ends with the batch that reaches this size.
     pub bytes_max: u32,
+    /// The offset before which the response lists the records that are out of date.
+    pub copies_end: Offset,
 }
 
 /// The response to [`ReadLog`].
@@ -64,6 +68,9 @@ pub struct LogPage {
     pub next: Offset,
     /// Whether the log has further committed records.
     pub has_more: bool,
+    /// The copies that are not the present version of a document. Those of several targets are not in
+    /// the order of their time, so only the others may reach a consumer.
+    pub replaced: Vec<Offset>,
 }
 
 /// Lists when the next changes of documents were logged.

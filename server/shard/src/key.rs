@@ -1,7 +1,8 @@
-//! The shard key: the hash of a document, and the hashes that can match a filter.
+//! The shard key: the key of a document in the shard map, and the keys that can match a filter.
 //!
 //! ```text
-//!   hash = XXH3-64(key::encode(value of the hashed field))
+//!   with a hashed field:  XXH3-64(key::encode(its value)), big-endian
+//!   otherwise:            key::encode(value) of each field
 //! ```
 //!
 //! Equal values have equal keys, so 1 and 1.0 are on the same shard. A missing value counts as
@@ -29,11 +30,11 @@ const VALUE_OVERHEAD_BYTES: usize = 16;
 pub struct ShardKey {
     fields: Vec<Path>,
     /// The index of the field whose hash selects the shard.
-    hashed: usize,
+    hashed: Option<usize>,
 }
 
 impl ShardKey {
-    /// Parses a pattern such as `{country: 1, user: "hashed"}`. Exactly one field is hashed.
+    /// Parses a pattern such as `{country: 1, user: "hashed"}`. At most one field is hashed.
     pub fn parse(pattern: &Document) -> Result<Self> {
         let invalid = |why: &str| Error::bad_value(format!("invalid shard key {pattern}: {why}"));
         if pattern.byte_len() > PATTERN_BYTES_MAX {
@@ -55,8 +56,7 @@ impl ShardKey {
             }
             fields.push(path);
         }
-        let ranged = || Error::unsupported("a shard key without a hashed field");
-        Ok(Self { fields, hashed: hashed.ok_or_else(ranged)? })
+        Ok(Self { fields, hashed })
     }
 
     /// Returns the fields, in the order of the pattern.
@@ -68,13 +68,33 @@ impl ShardKey {
     /// Whether the hashed field is `_id`, which the router must then generate.
     #[must_use]
     pub fn hashes_id(&self) -> bool {
-        self.fields[self.hashed].is_id()
+        self.hashed().is_some_and(Path::is_id)
     }
 
-    /// Returns the path of the hashed field.
+    /// Returns the hashed field, if there is one.
     #[must_use]
-    pub fn hashed_name(&self) -> String {
-        self.fields[self.hashed].to_string()
+    pub fn hashed(&self) -> Option<&Path> {
+        Some(&self.fields[self.hashed?])
+    }
+
+    /// Returns the key of a bound, in which each field has its whole path as its name.
+    pub fn key_of_bound(&self, bound: &Document) -> Result<Vec<u8>> {
+        let value_of = |path: &Path| {
+            let value = bound.get(path.to_string().as_str());
+            let missing =
+                || Error::new(Code::SHARD_KEY_NOT_FOUND, format!("the key lacks '{path}'"));
+            value
+                .or_else(|| value_at(path, bound).ok().filter(|it| !it.is_nullish()))
+                .ok_or_else(missing)
+        };
+        Ok(self.key_of(&self.fields.iter().map(value_of).collect::<Result<Vec<_>>>()?))
+    }
+
+    fn key_of(&self, values: &[ValueRef<'_>]) -> Vec<u8> {
+        match self.hashed {
+            Some(hashed) => hash(values[hashed]).to_be_bytes().into(),
+            None => values.iter().flat_map(|value| encode(*value)).collect(),
+        }
     }
 
     /// Returns the value of each field. Fails if one cannot be part of a shard key.
@@ -82,35 +102,37 @@ impl ShardKey {
         self.fields.iter().map(|path| value_at(path, document)).collect()
     }
 
-    /// Returns the hash by which the shard map places a document.
-    pub fn hash_of(&self, document: &Document) -> Result<u64> {
-        Ok(hash(self.values(document)?[self.hashed]))
-    }
-
     /// Returns the hashes that a match can have; `None` for all.
     #[must_use]
     fn hashes_for(&self, filter: &Filter, context: &Context) -> Option<BTreeSet<u64>> {
-        let path = &self.fields[self.hashed];
-        Search { path, context, bytes_left: HASHED_BYTES_MAX }.of_node(filter.root())
+        Search { path: self.hashed()?, context, bytes_left: HASHED_BYTES_MAX }
+            .of_node(filter.root())
     }
 
     /// Returns the keys of the shard map that a match can have, ascending.
     #[must_use]
     pub fn ranges_for(&self, filter: &Filter, context: &Context) -> Vec<KeyRange> {
+        if self.hashed.is_none() {
+            let point = self.key_of_upsert(filter, context).map(|key| vec![KeyRange::point(key)]);
+            let ranges = point.or_else(|_| filter.leading_ranges(&self.fields[0], context));
+            return ranges.unwrap_or_else(|_| vec![KeyRange::all()]);
+        }
         let point = |hash: u64| KeyRange::point(hash.to_be_bytes());
         let all = || vec![KeyRange { start: Vec::new(), end: point(u64::MAX).end }];
         self.hashes_for(filter, context).map_or_else(all, |it| it.into_iter().map(point).collect())
     }
 
-    /// Returns the hash of an upsert. Fails unless its filter gives each field one value.
-    pub fn hash_of_upsert(&self, filter: &Filter, context: &Context) -> Result<u64> {
-        let value = self.equalities(filter)?[self.hashed];
-        check_value(&self.fields[self.hashed], value)?;
-        if depends_on_collation(value, context) {
-            let message = "an upsert with text in the shard key needs the simple collation";
-            return Err(Error::new(Code::SHARD_KEY_NOT_FOUND, message));
+    /// Returns the key of an upsert. Fails unless its filter gives each field one value.
+    pub fn key_of_upsert(&self, filter: &Filter, context: &Context) -> Result<Vec<u8>> {
+        let values = self.equalities(filter)?;
+        for at in self.hashed.map_or(0..values.len(), |hashed| hashed..hashed + 1) {
+            check_value(&self.fields[at], values[at])?;
+            if depends_on_collation(values[at], context) {
+                let message = "an upsert with text in the shard key needs the simple collation";
+                return Err(Error::new(Code::SHARD_KEY_NOT_FOUND, message));
+            }
         }
-        Ok(hash(value))
+        Ok(self.key_of(&values))
     }
 
     /// Fails unless an update keeps the shard key.
@@ -151,7 +173,7 @@ impl ShardKey {
 /// Returns the key of a document in the shard map of its collection.
 pub fn placement_key(shard_key: Option<&ShardKey>, document: &Document) -> Result<Vec<u8>> {
     match shard_key {
-        Some(shard_key) => Ok(shard_key.hash_of(document)?.to_be_bytes().into()),
+        Some(shard_key) => Ok(shard_key.key_of(&shard_key.values(document)?)),
         None => Ok(key::encode(document.get("_id").unwrap_or(ValueRef::ObjectId(GENERATED)))),
     }
 }
@@ -180,7 +202,11 @@ pub fn id_for(wanted: RangeInclusive<u64>, seconds: u32, random: u64) -> Option<
 }
 
 fn hash(value: ValueRef<'_>) -> u64 {
-    xxh3_64(&key::encode(if value.is_nullish() { ValueRef::Null } else { value }))
+    xxh3_64(&encode(value))
+}
+
+fn encode(value: ValueRef<'_>) -> Vec<u8> {
+    key::encode(if value.is_nullish() { ValueRef::Null } else { value })
 }
 
 fn value_at<'a>(path: &Path, document: &'a Document) -> Result<ValueRef<'a>> {
@@ -260,8 +286,12 @@ mod tests {
         ShardKey::parse(&doc! { "a.b": "hashed" }).expect("valid")
     }
 
+    fn hash_of(document: &Document) -> Result<u64> {
+        Ok(u64::from_be_bytes(placement_key(Some(&key()), document)?.try_into().expect("a hash")))
+    }
+
     fn shard_of(value: impl millpond_bson::Encode) -> u32 {
-        shard(key().hash_of(&doc! { "a": { "b": value } }).expect("valid"))
+        shard(hash_of(&doc! { "a": { "b": value } }).expect("valid"))
     }
 
     /// Returns which of 1,024 even shards owns a hash.
@@ -274,13 +304,13 @@ mod tests {
         // The published XXH3 of no bytes is 0x2d06_8005_38d3_94c2.
         assert_eq!(xxh3_64(b"") >> 56, 0x2d);
         assert_eq!([shard_of(1_i64), shard_of(1.0)], [shard_of(1); 2]);
-        assert_eq!(key().hash_of(&doc! { "a": 5 }).map(shard), Ok(shard_of(ValueRef::Null)));
+        assert_eq!(hash_of(&doc! { "a": 5 }).map(shard), Ok(shard_of(ValueRef::Null)));
     }
 
     #[test]
     fn arrays_are_refused() {
         for document in [doc! { "a": [{ "b": 1 }] }, doc! { "a": { "b": [] } }] {
-            let code = key().hash_of(&document).map_err(|error| error.code);
+            let code = hash_of(&document).map_err(|error| error.code);
             assert_eq!(code, Err(Code::SHARD_KEY_NOT_FOUND));
         }
     }
@@ -301,6 +331,39 @@ mod tests {
         assert_eq!(shards(doc! { "$or": [{ "a.b": 1 }, { "c": 2 }] }).len(), 1024);
         assert_eq!(shards(doc! { "a.b": { "$ne": 1 } }).len(), 1024);
         assert_eq!(shards(doc! { "a.b": "Ann" }).len(), 1024);
+    }
+
+    #[test]
+    fn ranges_of_a_filter_hold_the_keys_of_all_its_matches() {
+        let (key, context) =
+            (ShardKey::parse(&doc! {"a": 1, "b": 1}).expect("valid"), Context::default());
+        let regex = ValueRef::Regex { pattern: b"^x", options: b"" };
+        let values =
+            [ValueRef::Null, 0.into(), 256.into(), 2.5.into(), "".into(), "x".into(), regex];
+        let mut documents = vec![doc! {}];
+        documents.extend(values.iter().flat_map(|a| values.map(|b| doc! {"a": *a, "b": b})));
+        let mut filters = vec![doc! {"a": regex}, doc! {"$expr": {"$lt": ["$a", ValueRef::Null]}}];
+        for a in &values[..6] {
+            filters
+                .extend(["$eq", "$lt", "$lte", "$gt", "$gte"].map(|name| doc! {"a": {name: *a}}));
+            filters.extend([doc! {"a": *a, "b": 0}, doc! {"a": {"$in": [*a, 256]}}]);
+        }
+        let mut excluded = 0;
+        for filter in filters {
+            let parsed = Filter::parse(&filter, &context).expect("valid");
+            let ranges = key.ranges_for(&parsed, &context);
+            assert!(ranges.is_sorted_by(|a, b| a.end <= b.start));
+            for document in &documents {
+                let placed = placement_key(Some(&key), document).expect("valid");
+                let is_covered = ranges.iter().any(|range| range.contains(&placed));
+                assert!(
+                    is_covered || parsed.matches(document, &context) == Ok(false),
+                    "{filter} {document}"
+                );
+                excluded += usize::from(!is_covered);
+            }
+        }
+        assert!(excluded > 1500, "{excluded}");
     }
 
     #[test]

@@ -59,6 +59,7 @@ pub mod state;
 mod stored;
 pub mod time;
 pub mod transaction;
+pub mod unique;
 pub mod version;
 pub mod view;
 mod wire;

@@ -139,8 +139,9 @@ pub struct Change {
 
 impl From<Intent> for Change {
     fn from(intent: Intent) -> Self {
-        let Intent { kind, key, document, description, provenance, write_number, .. } = intent;
-        let change = Self { description, provenance, write_number, ..Self::new(kind, key) };
+        let Intent { kind, key, document, description, provenance, origin, write_number, .. } =
+            intent;
+        let change = Self { description, provenance, origin, write_number, ..Self::new(kind, key) };
         match kind {
             ChangeKind::Delete => Self { deleted_id: Some(document), ..change },
             _ => Self { document: Some(document), ..change },
@@ -191,10 +192,10 @@ impl Change {
     /// Returns the change of a document as an intent to replace the version at `previous`.
     #[must_use]
     pub fn into_intent(self, previous: Option<Offset>, write_number: u32) -> Intent {
-        let Self { kind, key, document, deleted_id, description, provenance, .. } = self;
+        let Self { kind, key, document, deleted_id, description, provenance, origin, .. } = self;
         // The copy does not keep the request in memory.
         let document = document.or(deleted_id).unwrap_or_default().detach();
-        Intent { kind, key, document, description, previous, write_number, provenance }
+        Intent { kind, key, document, description, previous, origin, write_number, provenance }
     }
 
     /// Returns the time from which the change is visible.

@@ -5,6 +5,7 @@ use crate::{
     indexes::IndexCommand,
     time::CommitTime,
     transaction::{Command, Membership, TransactionId},
+    unique::ProbeKeys,
 };
 use bytes::Bytes;
 use millpond_bson::{Document, Value, key::Direction};
@@ -40,6 +41,8 @@ pub struct Request {
     pub membership: Option<Membership>,
     /// Whether the sender knows that the shard is sealed, and wants its last state.
     pub knows_seal: bool,
+    /// Lets a follower serve a read, if it is at most so many milliseconds behind.
+    pub stale_ms_max: Option<u32>,
 }
 
 /// What a request executes. Each variant has its variant of [`crate::Response`].
@@ -94,6 +97,8 @@ pub enum Operation {
     ReadLog(ReadLog),
     /// Lists the times of changes.
     ReadTimes(ReadTimes),
+    /// Looks for keys of a unique index.
+    ProbeKeys(Box<ProbeKeys>),
 }
 
 /// Statements that execute one after the other. The change of each document is atomic.
@@ -115,6 +120,19 @@ pub struct Write {
     pub statement_ids: Vec<u32>,
     /// The options of the collection, if [`crate::rules::select`] finds any to enforce.
     pub rules: Option<Document>,
+}
+
+impl Operation {
+    /// Returns the read concern if this is a read that a follower can serve.
+    #[must_use]
+    pub fn follower_concern(&self) -> Option<ReadConcern> {
+        let concern = match self {
+            Self::Scan(scan) if scan.order != Order::Tail => scan.concern,
+            Self::Plan(query) => query.concern,
+            _ => return None,
+        };
+        Some(concern).filter(|it| !matches!(it, ReadConcern::Linearizable | ReadConcern::Snapshot))
+    }
 }
 
 impl Write {
@@ -152,6 +170,12 @@ pub enum Statement {
 }
 
 impl Statement {
+    /// Returns the document of an insert.
+    #[must_use]
+    pub fn inserted(&self) -> Option<&Document> {
+        if let Self::Insert(document) = self { Some(document) } else { None }
+    }
+
     /// Whether it is an insert or an upsert, which create a missing collection.
     #[must_use]
     pub fn may_insert(&self) -> bool {

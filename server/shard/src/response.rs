@@ -8,6 +8,7 @@ use crate::{
     provenance::Copied,
     time::CommitTime,
     transaction::{Joined, Status, TransactionId},
+    unique::KeyUses,
 };
 use bytes::Bytes;
 use millpond_bson::{Document, Value};
@@ -41,6 +42,8 @@ pub enum Response {
     Log(LogPage),
     /// The response to a request for the times of changes.
     Times(Times),
+    /// To [`crate::Operation::ProbeKeys`].
+    KeyUses(KeyUses),
 }
 
 /// The results of a write.

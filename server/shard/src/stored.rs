@@ -5,6 +5,7 @@ use crate::{
     error::Malformed,
     fence::Fence,
     kind::ChangeKind,
+    record::Origin,
     response::Totals,
     transaction::{
         Event, Events, GroupOffset, Intent, Manifest, Outputs, Prepared, Publisher, SessionId,
@@ -31,11 +32,13 @@ wire_struct!(GroupOffset { group, topic_id, partition, offset });
 wire_struct!(Events { topic_id, partition, publisher, records });
 wire_struct!(Event { key, value, headers });
 wire_struct!(Publisher { id, epoch });
+wire_struct!(Origin { transaction, statement, is_first });
 wire_struct!(Prepared { id, manifest, intents });
 
 /// The bits of an intent's first byte that announce further fields. The others are its kind.
 const INTENT_HAS_PROVENANCE: u8 = 0x80;
 const INTENT_HAS_NUMBER: u8 = 0x40;
+const INTENT_HAS_ORIGIN: u8 = 0x20;
 
 impl Wire for Intent {
     fn put(&self, out: &mut Vec<u8>) {
@@ -51,12 +54,16 @@ impl Wire for Intent {
             out[first] |= INTENT_HAS_PROVENANCE;
             provenance.put(out);
         }
+        if let Some(origin) = &self.origin {
+            out[first] |= INTENT_HAS_ORIGIN;
+            origin.put(out);
+        }
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let first = u8::take(input)?;
         let has = |bit| first & bit != 0;
-        let kind = first & !(INTENT_HAS_PROVENANCE | INTENT_HAS_NUMBER);
+        let kind = first & !(INTENT_HAS_PROVENANCE | INTENT_HAS_NUMBER | INTENT_HAS_ORIGIN);
         Ok(Self {
             kind: ChangeKind::decode(vec![kind].into())?,
             key: Wire::take(input)?,
@@ -65,6 +72,7 @@ impl Wire for Intent {
             previous: Wire::take(input)?,
             write_number: if has(INTENT_HAS_NUMBER) { Wire::take(input)? } else { 0 },
             provenance: has(INTENT_HAS_PROVENANCE).then(|| Wire::take(input)).transpose()?,
+            origin: has(INTENT_HAS_ORIGIN).then(|| Wire::take(input)).transpose()?,
         })
     }
 }

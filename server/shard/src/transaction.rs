@@ -16,7 +16,7 @@
 //! A transaction is committed once all participants have prepared it. Its commit time is the latest
 //! of their times. So any node can complete it: see [`decide`]. Decision 0035 gives the reasons.
 
-use crate::{kind::ChangeKind, time::CommitTime};
+use crate::{kind::ChangeKind, record::Origin, time::CommitTime};
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, Producer};
 use millpond_bson::Document;
@@ -278,6 +278,8 @@ pub struct Intent {
     pub description: Option<Document>,
     /// The record of the version that the transaction found, if this is its first change of it.
     pub previous: Option<Offset>,
+    /// The statement, if the transaction executes a retryable write.
+    pub origin: Option<Origin>,
     /// The [`Membership::write_number`] of the write that made it.
     pub write_number: u32,
     /// For a collection that is replicated to other regions.

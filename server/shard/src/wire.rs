@@ -27,6 +27,7 @@ use crate::{
         Command, Event, Events, GroupOffset, Joined, Manifest, Membership, Outputs, Publisher,
         SessionId, Status, TransactionId, View,
     },
+    unique::{KeyUses, ProbeKeys},
     version::{Version, Versioned},
 };
 use bytes::Bytes;
@@ -47,7 +48,7 @@ proto_enums! {
         22 => AwaitTransactions, 23 => Close { 1: generation, 2: only_if_empty },
         24 => CheckUnexecuted { 1: retry_id, 2: first, 3: count },
         25 => LastExecuted(1: retry_id), 26 => Freeze(1: generation), 27 => Adopt(1: request),
-        28 => ReadLog(1: request), 29 => ReadTimes(1: request),
+        28 => ReadLog(1: request), 29 => ReadTimes(1: request), 30 => ProbeKeys(1: probe),
     }
     Statement { 1 => Insert(1: document), 2 => Modify(1: modify) }
     Step { 1 => Probe(1: ballot), 2 => Execute { 1: ballot, 2: rank_max } }
@@ -62,7 +63,7 @@ proto_enums! {
 
 proto_structs! {
     ShardId { 1: topic_id, 2: number }
-    Request { 1: timeout_ms, 2: cluster_time, 3: membership, 4: operation, 6: knows_seal }
+    Request { 1: timeout_ms, 2: cluster_time, 3: membership, 4: operation, 6: knows_seal, 7: stale_ms_max }
     Write {
         1: ordered, 2: variables, 3: keep_empty_timestamps, 4: retry_id, 5: first_statement,
         6: rules, 7: statements, 8: statement_ids,
@@ -89,6 +90,7 @@ proto_enums! {
         10 => Planned(1: plan), 11 => Indexes(1: list), 18 => Changes(1: page),
         19 => Transaction(1: status), 21 => Offset(1: offset),
         25 => Statement(1: id), 26 => LogEnd(1: end), 28 => Log(1: page), 29 => Times(1: page),
+        30 => KeyUses(1: uses),
     }
     Offer {
         1 => Nothing, 2 => Match { 1: rank, 2: key, 3: is_passed }, 3 => Outbid(1: time),
@@ -193,9 +195,11 @@ proto_enums! {
 }
 proto_structs! {
     Adopt { 1: from, 2: copies, 3: after, 4: expected_bytes }
-    LogEnd { 1: offset, 2: time }
-    ReadLog { 1: from, 2: end, 3: bytes_max }
-    LogPage { 1: batches, 2: next, 3: has_more }
+    LogEnd { 1: offset, 2: time, 3: documents }
+    ReadLog { 1: from, 2: end, 3: bytes_max, 4: copies_end }
+    LogPage { 1: batches, 2: next, 3: has_more, 4: replaced }
+    ProbeKeys { 1: index, 2: keys, 3: transaction, 4: beside }
+    KeyUses { 1: taken, 2: contended }
     ReadTimes { 1: after, 2: from, 3: close, 4: is_current }
     Times { 1: changes, 2: next, 3: closed, 4: has_more }
 }

@@ -209,6 +209,9 @@ pub(super) struct Serve {
     /// How long a dropped collection can be brought back, if the disk has space [default: 24h]
     #[arg(long, env = "MILLPOND_DROP_GRACE", hide_env_values = true, value_name = "TIME")]
     drop_grace: Option<humantime::Duration>,
+    /// Split each shard as soon as it has so many documents. For tests
+    #[arg(long, hide = true, env = "MILLPOND_SPLIT_EVERY", value_name = "COUNT")]
+    split_every: Option<u64>,
     /// How long indexes and transactions can read replaced documents, in place of a minute. For tests
     #[arg(long, hide = true, requires = "enable_test_commands", value_name = "TIME")]
     snapshot_window: Option<humantime::Duration>,
@@ -548,6 +551,7 @@ impl Serve {
             documents: documents(
                 self.drop_grace.or(file.drop_grace.map(|t| t.0)),
                 self.snapshot_window,
+                self.split_every,
             ),
             verify_every: self
                 .verify_every
@@ -619,11 +623,13 @@ impl Serve {
 fn documents(
     drop_grace: Option<humantime::Duration>,
     snapshot_window: Option<humantime::Duration>,
+    split_every: Option<u64>,
 ) -> DocumentConfig {
     let default = DocumentConfig::default();
     DocumentConfig {
         drop_grace: drop_grace.map_or(default.drop_grace, Into::into),
         snapshot_window: snapshot_window.map_or(default.snapshot_window, Into::into),
+        split_every,
         ..default
     }
 }

@@ -6,7 +6,11 @@ use std::fmt;
 
 const COUNTERS: &[Column] = &[
     ("document_writes", "Write requests executed by shard leaders", |c| c.documents.writes),
-    ("document_reads", "Read requests executed by shard leaders", |c| c.documents.reads),
+    ("document_reads", "Read requests executed by shards", |c| c.documents.reads),
+    ("follower_reads", "Read requests executed by followers", |c| c.documents.follower_reads),
+    ("handovers", "Splits, merges and other handovers of shards", |c| c.documents.handovers),
+    ("handovers_undone", "Handovers that could not finish", |c| c.documents.handovers_undone),
+    ("balancer_steps", "Steps that the balancer has begun", |c| c.documents.balancer_steps),
     ("documents_examined", "Documents examined by reads and writes", |c| c.documents.examined),
     ("batches_read", "Batches of columns made from stored rows", |c| c.documents.batches_read),
     ("batches_cached", "Batches of columns found in the cache", |c| c.documents.batches_cached),
@@ -37,6 +41,9 @@ const GAUGES: &[Column] = &[
     ("store_bytes", "Bytes in tables", |c| c.documents.store_bytes),
     ("store_memory_bytes", "Memory of stores and pending writes", |c| c.documents.memory_bytes),
     ("store_column_bytes", "Memory of cached columns", |c| c.documents.column_bytes),
+    ("balancer_refusals", "Problems that the balancer cannot solve", |c| {
+        c.documents.balancer_refusals
+    }),
     ("shards_active", "Shards used in the last seconds", |c| c.documents.shards_active),
 ];
 

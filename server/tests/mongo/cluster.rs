@@ -1,6 +1,6 @@
 //! Documents on three nodes.
 
-use super::drive;
+use super::{Cluster, drive, ports, python};
 
 #[test]
 fn retried_writes_take_effect_once_when_leaders_are_killed() {
@@ -47,6 +47,14 @@ fn projections_equal_a_recomputation_when_nodes_are_killed() {
 #[test]
 fn split_collection_answers_as_a_whole_one() {
     drive("elastic.py", "commands", 3, "256MiB");
+}
+
+#[test]
+fn split_collections_have_unique_indexes_new_keys_followers_and_zones() {
+    let mut cluster =
+        Cluster::start_with(3, |_, node| node.http = format!("127.0.0.1:{}", ports(1)));
+    let http = Vec::from_iter(cluster.iter().map(|node| node.http.as_str())).join(",");
+    python("elastic.py", &["features", "256MiB"]).env("HTTP", &http).drive(&mut cluster);
 }
 
 /// For a long run, set `HANDOVERS` and `HANDOVER_KILLS`, and raise `CLIENT_TIMEOUT_SECS`.

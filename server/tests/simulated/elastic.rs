@@ -4,10 +4,11 @@
 //!
 //! - An acknowledged write has taken effect once, and a retry reports the same. Transactions are whole.
 //! - A linearizable read sees all acknowledged writes, and a snapshot exactly the state at its time.
+//! - A follower shows a session its own writes. No two documents have the same unique key.
 //! - A cursor returns each document once.
 //! - A change stream and a consumer of the topic receive each change once, and in order.
 //! - An offset never has two records. A consumer from offset 0 ends with the collection, also while
-//!   and after the sealed shards are retired.
+//!   the sealed shards fade, and after they are retired.
 //! - Afterwards nothing is frozen, and no node keeps a group that the catalog has dropped.
 //!
 //! `SEED`, `SEEDS`, `FIRST` and `JOBS` select the runs as for the parent module.
@@ -15,8 +16,9 @@
 //! - [`clients`]: the writers, the readers and the operator
 //! - [`followers`]: the change stream and the consumers
 //! - [`history`]: what they saw, and its check
-//! - [`scenarios`]: fixed runs without faults
+//! - [`scenarios`]: fixed runs without faults, and [`balancer`]: those of the balancer
 
+mod balancer;
 mod clients;
 mod followers;
 mod history;
@@ -43,8 +45,11 @@ const DEFAULT_SEEDS: u64 = 8;
 const REQUIRED_MARKS: &[&str] = &[
     "changes of core",
     "cursors across a handover",
+    "duplicate keys",
     "handovers undone",
     "merges",
+    "new shard keys",
+    "ordered inserts",
     "retries across a handover",
     "snapshots before a handover",
     "splits",
@@ -54,22 +59,36 @@ const REQUIRED_MARKS: &[&str] = &[
 ];
 const WRITERS: usize = 3;
 
+/// How a collection is divided.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Layout {
+    /// By ranges of `_id`, with a unique index.
+    ById,
+    /// By the hash of `_id`, in two partitions.
+    Hashed,
+    /// By one shard key after the other.
+    Changing,
+}
+
 struct Cluster {
     nodes: Nodes,
     workload: Rc<Workload>,
 }
 
 impl Cluster {
-    /// Starts the nodes, and creates the collection with an index and its accounts.
-    fn start(seed: u64, nodes: u64, cores: u16, is_hashed: bool) -> Self {
+    fn start(seed: u64, nodes: u64, cores: u16, layout: Layout) -> Self {
         let (nodes, leases) = ((1..=nodes).map(NodeId).collect(), seed.is_multiple_of(3));
         let schedule = Schedule { seed, nodes, cores, partitions: 1, leases, steps: Vec::new() };
-        let nodes = Nodes::bootstrap(&schedule);
-        let workload = Rc::new(Workload::new(&nodes, is_hashed));
+        Self::of(Nodes::bootstrap(&schedule), layout)
+    }
+
+    /// Creates the collection with its indexes and its accounts.
+    fn of(nodes: Nodes, layout: Layout) -> Self {
+        let workload = Rc::new(Workload::new(&nodes, layout));
         let this = Self { nodes, workload };
         this.on_any_core("the collection is created", async move |core, caller| {
             let (documents, name) = (core.documents(caller), namespace());
-            match is_hashed {
+            match layout == Layout::Hashed {
                 true => {
                     documents
                         .namespaces()
@@ -78,8 +97,9 @@ impl Cluster {
                 }
                 false => drop(documents.namespaces().create(&name, &doc! {}).await?),
             }
-            let index = Index::parse(&doc! {"name": "k", "key": {"k": 1}}, None)?;
-            documents.indexes().create_indexes(&name, &[index]).await?;
+            let seats = doc! {"name": "seat", "key": {"seat": 1}, "sparse": true, "unique": layout == Layout::ById};
+            let indexes = [Index::parse(&doc! {"name": "k", "key": {"k": 1}}, None)?, Index::parse(&seats, None)?];
+            documents.indexes().create_indexes(&name, &indexes).await?;
             documents.writes().write(&name, clients::opening(), false).await.map(drop)
         });
         this
@@ -131,9 +151,9 @@ impl Cluster {
         })
     }
 
-    fn retire(&self, topic_id: u64, until: u64) {
-        self.on_any_core("sealed shards are retired", async move |core, caller| {
-            let change = ShardChange { topic_id, step: ShardStep::Retire(until) };
+    fn change(&self, topic_id: u64, step: ShardStep) {
+        self.on_any_core("the catalog changes", async move |core, caller| {
+            let change = ShardChange { topic_id, step: step.clone() };
             core.documents(caller).metadata().change_shards(change).await
         });
     }
@@ -164,7 +184,8 @@ fn run(seed: u64) -> Outcome {
         seed,
         if seed % 8 == 5 { 1 } else { 3 },
         1 + u16::from(seed % 2 == 1),
-        seed % 4 == 3,
+        [Layout::ById, Layout::ById, Layout::Changing, Layout::Hashed, Layout::ById]
+            [seed as usize % 5],
     );
     let Cluster { nodes, workload } = &cluster;
     cluster.spawn(0, followers::watch);
@@ -175,10 +196,11 @@ fn run(seed: u64) -> Outcome {
     cluster.spawn(WRITERS + 1, Client::operate);
     for _ in 0..6 + rng.below(6) {
         nodes.run_for(Duration::from_millis(20 + rng.below(900)));
-        nodes.perform(&match (
-            rng.below(4),
-            fault(&nodes.schedule.nodes, nodes.schedule.cores, &mut rng),
-        ) {
+        let any = match nodes.schedule.nodes[..] {
+            [only] => Fault::CrashAtPoll(only, 1 + rng.below(4_000)),
+            ref all => fault(all, nodes.schedule.cores, &mut rng),
+        };
+        nodes.perform(&match (rng.below(4), any) {
             (0, _) => Fault::Heal,
             (1, _) => Fault::UpAll,
             (_, Fault::JumpClock(node, ms)) => Fault::JumpClock(node, ms % 500),
@@ -198,8 +220,12 @@ fn run(seed: u64) -> Outcome {
 
     let seals =
         Vec::from_iter(topic.shards().unwrap().all().iter().filter_map(|it| Some(it.seal?.time)));
-    cluster.check_late_consumer(|| cluster.retire(topic.topic_id, rng.any(&seals)));
-    cluster.check_late_consumer(|| cluster.retire(topic.topic_id, u64::MAX));
+    for until in [rng.any(&seals), u64::MAX] {
+        cluster.check_late_consumer(|| cluster.change(topic.topic_id, ShardStep::Fade(until)));
+        // All nodes learn of that long before the shards are retired.
+        nodes.run_for(Duration::from_secs(1));
+        cluster.check_late_consumer(|| cluster.change(topic.topic_id, ShardStep::Retire(until)));
+    }
     nodes.run_for(Duration::from_secs(1));
     cluster.check_late_consumer(|| nodes.perform(&Fault::Crash(rng.any(&nodes.schedule.nodes))));
     cluster.check_groups();

@@ -14,6 +14,7 @@ mod text;
 mod tree;
 mod types;
 
+use crate::{Context, Fields, Path, Result, dependencies::Uses, metadata::TEXT_SCORE};
 use millpond_bson::{Document, ValueRef, key};
 
 pub use self::{
@@ -31,7 +32,6 @@ pub(crate) use self::{
     evaluate::Matcher,
     parse::{Parser, is_value_condition},
 };
-use crate::{Context, Fields, Result, dependencies::Uses, metadata::TEXT_SCORE};
 
 /// The work up to which [`Filter::id_key`] examines a condition.
 const ID_KEY_STEPS_MAX: usize = 1000;
@@ -152,16 +152,32 @@ impl Filter {
     /// They may hold other keys too. Keys have no collation, so under a collation a condition on a
     /// string selects all strings.
     pub fn id_ranges(&self, context: &Context) -> Result<Vec<KeyRange>> {
-        let _evaluation = context.begin();
-        context.charge(ranges::steps(&self.root))?;
-        Ok(ranges::of_conditions([&self.root], self.is_collated))
+        self.ranges_of(None, context)
+    }
+
+    /// As [`Self::id_ranges`], for keys that begin with the value of another field. That is never an
+    /// array, and counts as null if it is missing.
+    pub fn leading_ranges(&self, path: &Path, context: &Context) -> Result<Vec<KeyRange>> {
+        let mut all = self.ranges_of(Some(path), context)?;
+        // A range that ends just behind a value must include the further fields.
+        let ends = all.iter_mut().filter_map(|range| range.end.last_mut());
+        ends.filter(|last| **last == 0).for_each(|last| *last = 0xFF);
+        Ok(ranges::union(all))
+    }
+
+    fn ranges_of(&self, path: Option<&Path>, context: &Context) -> Result<Vec<KeyRange>> {
+        let (_evaluation, field) =
+            (context.begin(), ranges::Field { path, is_collated: self.is_collated });
+        context.charge(ranges::steps(&self.root, field))?;
+        Ok(ranges::of_conditions([&self.root], field))
     }
 
     /// Returns the only `_id` key that can match, if the short conditions leave only one.
     pub fn id_key(&self) -> Option<Vec<u8>> {
-        let is_short = |node: &&Node| ranges::steps(node) <= ID_KEY_STEPS_MAX;
+        let id = ranges::Field { path: None, is_collated: self.is_collated };
+        let is_short = |node: &&Node| ranges::steps(node, id) <= ID_KEY_STEPS_MAX;
         let short = self.root.conjuncts().iter().filter(is_short);
-        let [range] = ranges::of_conditions(short, self.is_collated).try_into().ok()?;
+        let [range] = ranges::of_conditions(short, id).try_into().ok()?;
         range.as_point().is_some().then_some(range.start)
     }
 

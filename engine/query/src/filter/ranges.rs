@@ -1,5 +1,6 @@
 //! The ranges of `_id` keys that a filter implies. An `_id` is never missing and never an array.
 
+use crate::Path;
 use millpond_bson::{StrRef, Type, ValueRef, key};
 
 use super::{Comparison, Node, Predicate, RegexTest};
@@ -56,30 +57,54 @@ pub(crate) fn may_hold_text(value: ValueRef<'_>) -> bool {
     matches!(value.kind(), Type::String | Type::Symbol | Type::Document | Type::CodeWithScope)
 }
 
+/// The field whose ranges are derived, and whether strings compare under a collation.
+#[derive(Clone, Copy)]
+pub(crate) struct Field<'a> {
+    /// `None` for `_id`. No other may be an array, and it counts as null if it is missing.
+    pub(crate) path: Option<&'a Path>,
+    pub(crate) is_collated: bool,
+}
+
+impl Field<'_> {
+    fn is(self, path: &Path) -> bool {
+        self.path.map_or_else(|| path.is_id(), |own| own == path)
+    }
+
+    /// Whether the ranges of a predicate hold all its matches. Only `_id` is never a regular expression.
+    fn can_bound(self, predicate: &Predicate) -> bool {
+        self.path.is_none()
+            || matches!(predicate, Predicate::Compare(..))
+            || matches!(predicate, Predicate::In(_, regexes) if regexes.is_empty())
+    }
+}
+
 /// Estimates the work of deriving the ranges of a condition.
-pub(crate) fn steps(node: &Node) -> usize {
+pub(crate) fn steps(node: &Node, field: Field<'_>) -> usize {
     match node {
-        Node::And(nodes) | Node::Or(nodes) => nodes.iter().map(steps).sum(),
-        Node::Field(path, Predicate::In(set, regexes)) if path.is_id() => {
+        Node::And(nodes) | Node::Or(nodes) => nodes.iter().map(|node| steps(node, field)).sum(),
+        Node::Field(path, Predicate::In(set, regexes)) if field.is(path) => {
             RANGE_STEPS * (set.values().len() + regexes.len())
         }
-        Node::Field(path, _) | Node::Bound(path, ..) if path.is_id() => RANGE_STEPS,
-        Node::Expr(_, implied) => steps(implied),
+        Node::Field(path, _) | Node::Bound(path, ..) if field.is(path) => RANGE_STEPS,
+        Node::Expr(_, implied) => steps(implied, field),
         _ => 1,
     }
 }
 
 /// Returns `None` if the condition allows every key.
-fn of_node(node: &Node, is_collated: bool) -> Option<Vec<KeyRange>> {
+fn of_node(node: &Node, field: Field<'_>) -> Option<Vec<KeyRange>> {
+    let is_collated = field.is_collated;
     let ranges = match node {
-        Node::And(nodes) => of_all(nodes, is_collated)?,
+        Node::And(nodes) => of_all(nodes, field)?,
         Node::Or(nodes) => {
-            let branches = nodes.iter().map(|node| of_node(node, is_collated));
+            let branches = nodes.iter().map(|node| of_node(node, field));
             union(branches.collect::<Option<Vec<_>>>()?.into_iter().flatten().collect())
         }
-        Node::Field(path, predicate) if path.is_id() => of_predicate(predicate, is_collated)?,
-        Node::Expr(_, implied) => of_node(implied, is_collated)?,
-        Node::Bound(path, comparison, value) if path.is_id() => {
+        Node::Field(path, predicate) if field.is(path) && field.can_bound(predicate) => {
+            of_predicate(predicate, is_collated)?
+        }
+        Node::Expr(_, implied) => of_node(implied, field)?,
+        Node::Bound(path, comparison, value) if field.path.is_none() && path.is_id() => {
             let has_text = may_hold_text(value.view()) || value.view().kind() == Type::Array;
             let point = (!is_collated || !has_text).then(|| KeyRange::point(key::encode(value)))?;
             union(vec![compared(*comparison, point, KeyRange::all())])
@@ -92,18 +117,18 @@ fn of_node(node: &Node, is_collated: bool) -> Option<Vec<KeyRange>> {
 /// Returns the ranges of conditions that must all hold. The caller counts their [`steps`].
 pub(crate) fn of_conditions<'a>(
     nodes: impl IntoIterator<Item = &'a Node>,
-    is_collated: bool,
+    field: Field<'_>,
 ) -> Vec<KeyRange> {
-    of_all(nodes, is_collated).unwrap_or_else(|| vec![KeyRange::all()])
+    of_all(nodes, field).unwrap_or_else(|| vec![KeyRange::all()])
 }
 
 fn of_all<'a>(
     nodes: impl IntoIterator<Item = &'a Node>,
-    is_collated: bool,
+    field: Field<'_>,
 ) -> Option<Vec<KeyRange>> {
     nodes
         .into_iter()
-        .filter_map(|node| of_node(node, is_collated))
+        .filter_map(|node| of_node(node, field))
         .take(INTERSECTIONS_MAX)
         .reduce(|a, b| intersection(&a, &b))
 }

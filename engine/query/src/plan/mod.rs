@@ -252,10 +252,10 @@ impl Query<'_> {
         if let Some(access) = text::scan(conditions, indexes, self.context)? {
             return Ok(vec![(Promise::default(), access)]);
         }
-        let id_steps: usize = conditions.iter().copied().map(ranges::steps).sum();
+        let id = ranges::Field { path: None, is_collated: self.context.collation().is_some() };
+        let id_steps: usize = conditions.iter().map(|node| ranges::steps(node, id)).sum();
         self.context.charge(id_steps + INDEX_STEPS * (1 + indexes.len()))?;
-        let is_collated = self.context.collation().is_some();
-        let ids = ranges::of_conditions(conditions.iter().copied(), is_collated);
+        let ids = ranges::of_conditions(conditions.iter().copied(), id);
         let is_lookup = ids.len() <= 1 && ids.iter().all(|range| range.as_point().is_some());
         let bounded = usize::from(!ids.iter().any(KeyRange::is_all));
         let mut all = vec![(Promise { is_lookup, fixed: 0, bounded }, self.by_id(ids))];

@@ -19,6 +19,7 @@ import {
 } from "../lib/ui.js";
 import { Documents, Import, Insert } from "./documents.js";
 import { Indexes } from "./indexes.js";
+import { Shards } from "./shards.js";
 
 /** Dropped collections that are listed, the newest first. */
 const DROPPED_MAX = 20;
@@ -136,18 +137,20 @@ function Collection({ namespace, tab, parameters }) {
             />
             <${Tabs}
               path=${["collections", namespace]}
-              tabs=${{ documents: "Documents", indexes: "Indexes" }}
+              tabs=${{ documents: "Documents", indexes: "Indexes", shards: "Shards" }}
               selected=${tab}
             />`
         }
         ${
           tab === "indexes" && stats
             ? html`<${Indexes} namespace=${namespace} stats=${stats} />`
-            : html`<${Documents}
-                namespace=${namespace}
-                parameters=${parameters}
-                isEditable=${isWritable && !options.capped && !options.timeseries}
-              />`
+            : tab === "shards" && stats
+              ? html`<${Shards} namespace=${namespace} />`
+              : html`<${Documents}
+                  namespace=${namespace}
+                  parameters=${parameters}
+                  isEditable=${isWritable && !options.capped && !options.timeseries}
+                />`
         }`}
     <//>`;
 }

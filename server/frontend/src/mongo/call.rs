@@ -19,7 +19,7 @@ use millpond_regions::REGION_PROGRESS;
 use millpond_resources::MemoryPermit;
 use millpond_router::{
     Batch, Caller, CursorOptions, DocumentError, Documents, EVENT_CARRIER, List, OFFSET_LOCKS,
-    Query, SYSTEM_PROFILE,
+    Query, ReadPreference, SYSTEM_PROFILE,
 };
 use millpond_runtime::{Nanos, Rt, Runtime};
 use millpond_shard::CommitTime;
@@ -83,6 +83,9 @@ pub(super) struct Call<'a> {
     pub(super) awaits_data: Cell<bool>,
 }
 
+/// How far behind a follower may be unless the client says so: the least that drivers let it say.
+const STALE_S_DEFAULT: u32 = 90;
+
 impl<'a> Call<'a> {
     pub(super) fn new(
         frontend: &'a Frontend,
@@ -91,7 +94,17 @@ impl<'a> Call<'a> {
         common: Common<'a>,
         began: Nanos,
     ) -> Self {
+        let wanted = common.read_preference;
+        let is_query = || matches!(request.name(), "find" | "aggregate" | "count" | "distinct");
+        let read_preference = ReadPreference {
+            accepts_leader: wanted.is_nearest,
+            stale_ms_max: wanted.stale_s_max.unwrap_or(STALE_S_DEFAULT).saturating_mul(1000),
+        };
         let caller = Caller {
+            read_preference: (wanted.accepts_followers
+                && common.transaction.is_none()
+                && is_query())
+            .then_some(read_preference),
             user: Rc::clone(&conn.principal.borrow()),
             session: common.session,
             deadline: common.time_ms_max.map(|ms| began + ms * 1_000_000),

@@ -146,6 +146,14 @@ commands! {
 
     enableSharding | enablesharding => sharding::enable, User, [Admin, Writes];
     shardCollection | shardcollection => sharding::shard_collection, InHandler, [Admin, Writes];
+    reshardCollection => sharding::reshard_collection, InHandler, [Admin, Writes];
+    updateZoneKeyRange => sharding::set_zone, InHandler, [Admin, Writes];
+    addShardToZone => sharding::add_to_zone, Cluster(Alter), [Admin, Writes];
+    removeShardFromZone => sharding::remove_from_zone, Cluster(Alter), [Admin, Writes];
+    balancerStatus => sharding::balancer_status, Cluster(Describe), [Admin];
+    balancerStart => sharding::start_balancer, Cluster(Alter), [Admin, Writes];
+    balancerStop => sharding::stop_balancer, Cluster(Alter), [Admin, Writes];
+    configureBalancer => sharding::configure_balancer, Cluster(Alter), [Admin, Writes];
     split => sharding::split, InHandler, [Admin, Writes];
     mergeChunks => sharding::merge, InHandler, [Admin, Writes];
     moveChunk | movechunk => sharding::relocate, InHandler, [Admin, Writes];
@@ -207,10 +215,7 @@ commands! {
 
 /// Commands of MongoDB that are refused by name, with the feature that they belong to.
 const UNSUPPORTED: [(&str, &[&str]); 5] = [
-    (
-        "changing a shard key",
-        &["reshardCollection", "refineCollectionShardKey", "unshardCollection"],
-    ),
+    ("refining or removing a shard key", &["refineCollectionShardKey", "unshardCollection"]),
     ("checking on request", &["checkMetadataConsistency"]),
     ("server-side JavaScript", &["mapReduce", "mapreduce"]),
     ("a command of mongod's storage engine", &["autoCompact", "lockInfo"]),

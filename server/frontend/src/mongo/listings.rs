@@ -13,7 +13,7 @@ use millpond_mongo::{
 };
 use millpond_query::{Code, Context, Filter, filter::refuse_searches};
 use millpond_resources::evaluator::Movable;
-use millpond_router::{List, PROJECTION_OPTION, SYSTEM_VIEWS, options_of, shard_key_of};
+use millpond_router::{List, PROJECTION_OPTION, SYSTEM_VIEWS, declared_key_of, options_of};
 use millpond_runtime::Rt;
 use millpond_shard::Totals;
 use std::{collections::BTreeSet, sync::Arc};
@@ -88,7 +88,7 @@ pub(super) async fn cluster_catalog(call: &Call<'_>, lists_shards: bool) -> Resu
     }
     let bytes = size_of_val(all.as_slice());
     let entries = all.into_iter().map(|(collection, nodes)| {
-        let (namespace, key) = (&collection.namespace, shard_key_of(&collection));
+        let (namespace, key) = (&collection.namespace, declared_key_of(&collection));
         let listed = describe::collection("", Some(collection.uuid), &options_of(&collection));
         let mut entry = with_fields(&doc! {"ns": namespace.as_str(), "db": namespace.database()});
         entry.extend(listed.iter().filter(|(field, _)| *field != "name"));

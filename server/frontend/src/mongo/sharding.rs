@@ -1,17 +1,20 @@
-//! Commands that shard collections, and that list, split, merge and move their shards.
+//! Commands that shard collections, that list, split, merge and move their shards, and those of zones
+//! and of the balancer.
 
 use super::call::{Call, Reply, Result, check_writable};
 use millpond_bson::{Array, doc};
-use millpond_elastic::{Elastic, Selector};
+use millpond_elastic::{Balancer, Elastic, Selector, Settings, ZoneMember};
 use millpond_metadata::{
     catalog::{Namespace, Node},
     security::acl::Operation::{Alter, Create, Read},
 };
 use millpond_mongo::{
     command::sharding::{self, Chunk, Chunks, MoveChunk},
+    command::sharding::{BalancerSettings, ShardCollection},
     ensure,
 };
 use millpond_query::Code;
+use millpond_router::DocumentError;
 
 /// As in MongoDB since version 6, any database may have sharded collections without this command.
 pub(super) async fn enable(call: &Call<'_>) -> Result {
@@ -21,17 +24,81 @@ pub(super) async fn enable(call: &Call<'_>) -> Result {
 }
 
 pub(super) async fn shard_collection(call: &Call<'_>) -> Result {
-    let request = sharding::shard_collection(call.request)?;
-    let namespace = Namespace::parse(request.namespace)?;
-    call.authorize(&[Create, Alter], &namespace)?;
-    check_shardable(namespace.database())?;
+    let ShardCollection { namespace, key, shards, is_unique } =
+        sharding::shard_collection(call.request)?;
+    let (namespace, namespaces) = (to_change(call, namespace)?, call.documents().namespaces());
+    call.authorize(&[Create], &namespace)?;
     check_writable(&namespace)?;
-    call.documents()
-        .namespaces()
-        .shard_collection(&namespace, &request.key, request.shards)
-        .await?;
+    match namespaces.shard_collection(&namespace, &key, shards).await {
+        Err(error) if error.is_not_empty() => {
+            elastic(call, &namespace).set_key(&key, shards, is_unique).await?
+        }
+        Ok(()) if is_unique => namespaces.index_shard_key(&namespace, &key, true).await?,
+        result => result?,
+    }
     call.note_write(&namespace);
     Ok(doc! {"collectionsharded": namespace.as_str()}.into())
+}
+
+pub(super) async fn reshard_collection(call: &Call<'_>) -> Result {
+    let ShardCollection { namespace, key, shards, is_unique } =
+        sharding::shard_collection(call.request)?;
+    let namespace = to_change(call, namespace)?;
+    check_writable(&namespace)?;
+    elastic(call, &namespace).set_key(&key, shards, is_unique).await?;
+    Ok(Reply::default())
+}
+
+pub(super) async fn set_zone(call: &Call<'_>) -> Result {
+    let (name, bounds, zone) = sharding::zone_range(call.request)?;
+    elastic(call, &to_change(call, name)?).set_zone(bounds, zone).await?;
+    Ok(Reply::default())
+}
+
+pub(super) async fn add_to_zone(call: &Call<'_>) -> Result {
+    set_member(call, true).await
+}
+
+pub(super) async fn remove_from_zone(call: &Call<'_>) -> Result {
+    set_member(call, false).await
+}
+
+async fn set_member(call: &Call<'_>, is_member: bool) -> Result {
+    let (node, zone) = sharding::zone_member(call.request)?;
+    let member = Some(ZoneMember { zone: zone.into(), node, is_member });
+    balancer(call, Settings { member, ..Settings::default() }).await.map(|_| Reply::default())
+}
+
+pub(super) async fn balancer_status(call: &Call<'_>) -> Result {
+    balancer(call, Settings::default()).await
+}
+
+pub(super) async fn start_balancer(call: &Call<'_>) -> Result {
+    balancer(call, Settings { is_paused: Some(false), ..Settings::default() }).await
+}
+
+pub(super) async fn stop_balancer(call: &Call<'_>) -> Result {
+    balancer(call, Settings { is_paused: Some(true), ..Settings::default() }).await
+}
+
+pub(super) async fn configure_balancer(call: &Call<'_>) -> Result {
+    let BalancerSettings { splits, busy_percent, split_bytes, repair_after_ms, copy_bytes_per_s } =
+        sharding::configure_balancer(call.request)?;
+    let busy_millionths = busy_percent.map(|percent| (percent * 1e4).round() as u32);
+    let settings = Settings {
+        splits,
+        busy_millionths,
+        split_bytes,
+        repair_after_ms,
+        copy_bytes_per_s,
+        ..<_>::default()
+    };
+    balancer(call, settings).await
+}
+
+async fn balancer(call: &Call<'_>, settings: Settings) -> Result {
+    let status = Balancer(&call.frontend.core).configure(settings).await;
+    Ok(status.map_err(DocumentError::from)?.into())
 }
 
 pub(super) async fn split(call: &Call<'_>) -> Result {
@@ -97,7 +164,9 @@ fn check_shardable(database: &str) -> Result<()> {
 pub(super) async fn list_shards(call: &Call<'_>) -> Result {
     let (core, catalog) = (&call.frontend.core, call.frontend.core.catalog.borrow());
     let entry = |id: u64, host: &str, port: u16| {
-        doc! {"_id": format!("node{id}"), "host": format!("{host}:{port}"), "state": 1}
+        let zones = catalog.zones().iter().filter(|(_, nodes)| nodes.contains(&id));
+        let tags = Array::from_iter(zones.map(|(zone, _)| zone.as_str()));
+        doc! {"_id": format!("node{id}"), "host": format!("{host}:{port}"), "state": 1, "tags": tags}
     };
     let mut shards: Vec<_> =
         catalog.nodes().map(|(id, Node { host, port, .. })| entry(id, host, *port)).collect();

@@ -169,6 +169,7 @@ pub(super) fn check(
         | Kind::EndTransaction
         | Kind::DisownTransaction
         | Kind::Backup
+        | Kind::Balance
         | Kind::WhoLeads => cluster(ClusterAction),
     }
 }

@@ -266,6 +266,7 @@ async fn execute_locally(
         | Kind::DisownTransaction
         | Kind::WhoLeads
         | Kind::Backup
+        | Kind::Balance
             if conn.from_node.get() == 0 =>
         {
             let message = format!("a {kind:?} request is only allowed between nodes");
@@ -276,6 +277,7 @@ async fn execute_locally(
             ));
         }
         Kind::Backup => reply(kind, millpond_backup::respond(core, decode(kind, meta)?).await),
+        Kind::Balance => reply(kind, millpond_elastic::respond(core, decode(kind, meta)?).await),
         Kind::WhoLeads => reply(kind, Ok(core.cached_leaders(decode(kind, meta)?))),
         Kind::JoinTransaction => reply(kind, core.join_transaction_here(decode(kind, meta)?).await),
         Kind::EndTransaction => {

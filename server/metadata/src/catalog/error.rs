@@ -78,6 +78,12 @@ pub enum CatalogError {
         /// The reason.
         why: String,
     },
+    /// The balancer cannot have these settings or zones.
+    #[error("{why}")]
+    Balancing {
+        /// The reason.
+        why: &'static str,
+    },
     /// The shards of a collection cannot change in this way.
     #[error("the shards of the collection cannot change: {why}")]
     Handover {
@@ -262,6 +268,7 @@ impl CatalogError {
             | Self::BadBeside { .. }
             | Self::Backup { .. }
             | Self::Handover { .. }
+            | Self::Balancing { .. }
             | Self::UnknownNode { .. }
             | Self::NodeRemoved { .. }
             | Self::StaleDisk { .. }
@@ -299,6 +306,7 @@ impl CatalogError {
             | Self::Outdated { .. }
             | Self::Backup { .. }
             | Self::Handover { .. }
+            | Self::Balancing { .. }
             | Self::UnknownNode { .. }
             | Self::NodeRemoved { .. }
             | Self::StaleDisk { .. }
@@ -350,6 +358,7 @@ impl CatalogError {
             Self::UnknownTopic { .. } => {
                 "see `millpond topic list`, or create it with `millpond topic create`".into()
             }
+            Self::Balancing { .. } => "see `millpond cluster balance --help`".into(),
             Self::Handover { .. } => "see `millpond collection shards`".into(),
             Self::Backup { .. } => "see `millpond restore status`".into(),
             Self::Outdated { .. } => "refresh the metadata and retry".into(),

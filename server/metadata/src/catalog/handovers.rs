@@ -1,7 +1,7 @@
 //! The steps of a handover in the catalog. Decision 0052 gives the reasons.
 //!
 //! ```text
-//!   plan -> claim -> (copy, freeze) -> commit -> (history) -> retire
+//!   plan -> claim -> (copy, freeze) -> commit -> (history) -> fade -> retire
 //!                          '---------> abort
 //! ```
 //!
@@ -9,16 +9,18 @@
 //! repeated or comes too late.
 
 use super::{
-    Catalog, CatalogError, ClusterVersion, Ids, LogDirId, Partition, Plan, SHARDS_MAX, Topic,
+    Catalog, CatalogError, ClusterVersion, Ids, LogDirId, Partition, Plan, SHARDS_MAX, Sharding,
+    Topic,
     cluster::NewReplicas,
     collections::check_limit,
     placement, records,
     shard_map::{Boundary, Handover, HandoverFailure, Keys, Shard, ShardMap, as_hex},
+    shard_map::{KeyPattern, ZoneRange},
 };
 use bytes::Bytes;
 use millpond_wire::messages::Placement;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// The longest key at which a shard can begin.
 pub const BORDER_BYTES_MAX: usize = 256;
@@ -64,10 +66,16 @@ pub enum ShardStep {
         /// The reason.
         failure: HandoverFailure,
     },
+    /// Gives consumers the copies of the handovers up to this commit time, in place of the sources.
+    Fade(u64),
     /// Drops the sources of the handovers up to this commit time.
     Retire(u64),
-    /// Moves the replicas of a shard to these nodes. The first is to lead.
+    /// Moves the replicas of a shard, or of a plain partition, to these nodes. The first is to lead.
     Reassign(u32, Vec<u64>),
+    /// Gives a collection without a shard key the key `{_id: 1}`, which moves nothing.
+    KeyById,
+    /// Binds keys to a zone or, if its name is empty, frees them.
+    Zone(ZoneRange),
 }
 
 /// What a handover is to do.
@@ -79,6 +87,8 @@ pub struct HandoverPlan {
     pub sources: Vec<u32>,
     /// The shards that get their keys, in the same order.
     pub targets: Vec<NewShard>,
+    /// Another shard key, to which the keys of the targets belong. All shards must be sources.
+    pub key: Option<KeyPattern>,
 }
 
 /// A target of a [`HandoverPlan`].
@@ -139,6 +149,9 @@ impl Edit {
     fn commit(&mut self, time: u64, ends: &[(u32, u64)]) -> Result<(), CatalogError> {
         let sources = self.map.handover().map(|it| it.sources.clone()).unwrap_or_default();
         let time = time.max(self.map.changed_at + 1);
+        if let Some(KeyPattern(key)) = self.map.handover().and_then(|it| it.key.clone()) {
+            self.set_key(key);
+        }
         self.map.end_handover(None);
         self.map.changed_at = time;
         for shard in
@@ -154,9 +167,43 @@ impl Edit {
         Ok(())
     }
 
-    fn retire(&mut self, until: u64) {
+    /// Gives the collection the shard key of the targets.
+    fn set_key(&mut self, key: Bytes) {
+        let Some(collection) = &mut self.topic.collection else { return };
+        let former = KeyPattern(collection.shard_key().cloned().unwrap_or_default());
+        Arc::make_mut(collection).sharding = Some(Sharding { key, partitions: 1 });
+        for shard in self.map.all.iter_mut().filter(|shard| !shard.is_filling) {
+            shard.former_key.get_or_insert_with(|| former.clone());
+        }
+        self.map.zones.clear();
+    }
+
+    fn set_zone(&mut self, range: &ZoneRange) -> Result<(), CatalogError> {
+        let (zones, Keys { start, end }) = (&mut self.map.zones, &range.keys);
+        zones.retain(|it| it.keys != range.keys);
+        if start >= end || start.len().max(end.len()) > BORDER_BYTES_MAX {
+            return Err(refuse("the bounds of a zone must ascend, and have at most 256 bytes"));
+        } else if zones.iter().any(|it| it.keys.overlaps(start, end)) {
+            return Err(refuse("the range overlaps another one that has a zone"));
+        }
+        zones.extend((!range.zone.is_empty()).then(|| range.clone()));
+        zones.sort_by(|a, b| a.keys.start.cmp(&b.keys.start));
+        Ok(())
+    }
+
+    /// Returns the time of the last handover up to `time`, or 0.
+    fn last_seal(&self, time: u64) -> u64 {
         let seals = self.map.all.iter().filter_map(|shard| Some(shard.seal?.time));
-        let until = seals.filter(|time| *time <= until).fold(self.map.retired_until, u64::max);
+        seals.filter(|sealed| *sealed <= time).max().unwrap_or(0)
+    }
+
+    fn fade(&mut self, until: u64) {
+        self.map.faded_until = self.last_seal(until).max(self.map.faded_until);
+    }
+
+    fn retire(&mut self, until: u64) {
+        self.fade(until);
+        let until = self.last_seal(until).max(self.map.retired_until);
         self.map.retired_until = until;
         self.retain(|it| it.is_partition() || it.seal.is_none_or(|seal| seal.time > until));
     }
@@ -175,9 +222,10 @@ impl Catalog {
     /// Plans a step, in a cluster with `log_dirs` log directories.
     pub fn plan_shards(&self, change: &ShardChange, log_dirs: u16) -> Result<Plan, CatalogError> {
         let ShardChange { topic_id, step } = change;
-        let found = self.topic_by_id(*topic_id).and_then(|it| Some((it, it.shards()?)));
         let unknown = || CatalogError::UnknownTopic { name: format!("with id {topic_id}") };
-        let (old, map) = found.ok_or_else(unknown)?;
+        let (old, whole) = (self.topic_by_id(*topic_id).ok_or_else(unknown)?, ShardMap::even(1));
+        let map = old.shards().or(matches!(step, ShardStep::Reassign(..)).then_some(&whole));
+        let map = map.ok_or_else(unknown)?;
         let mut edit = Edit { topic: old.clone(), map: map.clone(), ids: self.ids };
         let pending = |id: &u64| map.handover().filter(|it| it.id == *id);
         match step {
@@ -201,9 +249,24 @@ impl Catalog {
                 edit.abort(failure.clone());
                 edit.reopen();
             }
+            ShardStep::Fade(until) => edit.fade(*until),
             ShardStep::Retire(until) => edit.retire(*until),
+            ShardStep::KeyById => {
+                self.check_handover(old)?;
+                let collection = edit.topic.collection.as_mut().ok_or_else(unknown)?;
+                let by_id = Sharding { key: Sharding::BY_ID.into(), partitions: 1 };
+                Arc::make_mut(collection).sharding.get_or_insert(by_id);
+            }
+            ShardStep::Zone(range) => {
+                self.check_handover(old)?;
+                if !range.zone.is_empty() && !self.zones.contains_key(&range.zone) {
+                    return Err(refuse("the zone has no node: add one with addShardToZone"));
+                }
+                edit.set_zone(range)?;
+            }
             ShardStep::Reassign(number, nodes) => {
-                let partition = map.index_of(*number).ok_or_else(|| no_shard(*number))? as u32;
+                let group = old.shard(*number).ok_or_else(|| no_shard(*number))?.group;
+                let (_, partition) = self.partition_of(group).ok_or_else(unknown)?;
                 let placement = Placement { partition, nodes: nodes.clone() };
                 self.reassign(&mut edit.ids, &mut edit.topic, &placement)?;
             }
@@ -214,7 +277,7 @@ impl Catalog {
             return Ok(Plan { records: Vec::new(), topic: Some(topic) });
         }
         let record = records::topic(&topic, self.version);
-        if matches!(step, ShardStep::Plan(_)) {
+        if matches!(step, ShardStep::Plan(_) | ShardStep::Zone(_)) {
             let bytes = record.value.as_ref().map_or(0, Bytes::len);
             check_limit(
                 "bytes in the list of shards, with the sealed ones",
@@ -249,15 +312,20 @@ impl Catalog {
         log_dirs: u16,
     ) -> Result<(), CatalogError> {
         self.check_handover(&edit.topic)?;
-        let HandoverPlan { id, sources, targets } = plan;
+        let HandoverPlan { id, sources, targets, key } = plan;
+        if key.is_some() && edit.topic.public_partitions().len() > 1 {
+            return Err(refuse(
+                "its topic has several partitions, which a new key would mix: copy it with $merge",
+            ));
+        }
         let whole = joined(&edit.map, sources)?;
         let serving = edit.map.serving().len() + targets.len() - sources.len();
         check_limit("shards", serving, SHARDS_MAX as usize)?;
         self.check_count(&edit.topic.name, 1, targets.len())?;
         if edit.map.handover().is_some() {
             return Err(refuse("another change of its shards is under way"));
-        } else if targets.is_empty() {
-            return Err(refuse("it needs at least one shard"));
+        } else if targets.is_empty() || key.is_some() && whole.keys != Keys::ALL {
+            return Err(refuse("the new shards would not cover its keys"));
         }
         let source = edit.topic.shard(whole.number).ok_or_else(|| no_shard(whole.number))?.clone();
         for (index, target) in targets.iter().enumerate() {
@@ -270,7 +338,10 @@ impl Catalog {
             } else if start.len().max(min.len() / 2) > BORDER_BYTES_MAX {
                 return Err(refuse("a shard cannot begin at a key of more than 256 bytes"));
             }
-            let place = self.place_target(&edit.topic, &source, (index, target), log_dirs)?;
+            let keys = Keys { start: start.clone(), end: end.clone() };
+            let zone = edit.map.zone_of(&keys).filter(|_| key.is_none());
+            let zone = zone.and_then(|it| self.zones.get(&it.zone));
+            let place = self.place_target(&edit.topic, &source, (index, target), zone, log_dirs)?;
             let placed = NewReplicas::Beside(vec![place]);
             edit.topic.partitions.extend(self.new_partitions(
                 &mut edit.ids,
@@ -280,7 +351,7 @@ impl Catalog {
             ));
             edit.map.all.push(Shard {
                 number: edit.map.next_number,
-                keys: Keys { start: start.clone(), end: end.clone() },
+                keys,
                 min: min.clone(),
                 is_filling: true,
                 birth: Boundary::default(),
@@ -288,7 +359,8 @@ impl Catalog {
             });
             edit.map.next_number += 1;
         }
-        edit.map.handover = Some(Handover { id: *id, sources: sources.clone(), runner: 0 });
+        edit.map.handover =
+            Some(Handover { id: *id, sources: sources.clone(), runner: 0, key: key.clone() });
         Ok(())
     }
 
@@ -298,6 +370,7 @@ impl Catalog {
         topic: &Topic,
         source: &Partition,
         (index, target): (usize, &NewShard),
+        zone: Option<&BTreeSet<u64>>,
         log_dirs: u16,
     ) -> Result<(LogDirId, Vec<u64>), CatalogError> {
         let (stays, mut load) = (index == 0, self.load());
@@ -313,20 +386,23 @@ impl Catalog {
                 emptiest.unwrap_or_default()
             }
         };
+        let is_outside = |node: &u64| zone.is_some_and(|nodes| !nodes.contains(node));
         let leader = match target.node {
             Some(node) if !load.contains_key(&node) && node != source.preferred() => {
                 return Err(CatalogError::UnknownNode { node });
             }
-            None if !stays => {
+            None if !stays || is_outside(&source.preferred()) => {
                 let own = |node| serving.iter().filter(|it| it.preferred() == node).count();
-                load.iter().min_by_key(|(node, it)| (own(**node), it.leaders)).map(|it| *it.0)
+                let cost = |id: &&u64| (is_outside(id), own(**id), load[id].leaders);
+                load.keys().min_by_key(cost).copied()
             }
             chosen => chosen,
         };
+        let former = source.target_nodes().into_iter().filter(|node| stays && !is_outside(node));
         let mut kept = Vec::from_iter(leader);
-        let former =
-            source.target_nodes().into_iter().filter(|node| stays && Some(*node) != leader);
-        kept.extend(former.filter(|node| load.contains_key(node)));
+        for node in former.chain(zone.into_iter().flatten().copied()) {
+            kept.extend((load.contains_key(&node) && !kept.contains(&node)).then_some(node));
+        }
         kept.truncate(source.replication());
         Ok((log_dir, placement::spread(&mut load, &kept, source.replication())))
     }

@@ -21,6 +21,7 @@ mod accounts;
 mod acls;
 mod backup_changes;
 mod backups;
+mod balancing;
 pub mod cluster;
 mod collections;
 mod copies;
@@ -52,6 +53,7 @@ pub use accounts::{ROLES_MAX, USER_DROPS_PER_CHANGE_MAX};
 pub use acls::{ACLS_MAX, ACLS_PER_CHANGE_MAX, acl_entry};
 pub use backup_changes::BackupChange;
 pub use backups::{Backup, Hold, Location, Restore, RestoreRequest, RestoreState};
+pub use balancing::{Balancing, Zones};
 pub use cluster::Hosting;
 pub use collections::{
     Alter, Closed, Closure, CollectionChange, DROPS_PER_CHANGE_MAX, OPTIONS_BYTES_MAX, Rename,
@@ -68,6 +70,7 @@ pub use quotas::{CLIENT_ID_BYTES_MAX, QUOTAS_MAX};
 pub use replicas::{Replica, Replicas};
 pub use settings::{DocumentFormat, DocumentSettings, TopicSettings};
 pub use shard_map::{Boundary, Handover, HandoverFailure, HandoverOutcome, Keys, Shard, ShardMap};
+pub use shard_map::{KeyPattern, ZoneRange};
 pub use users::CREDENTIALS_MAX;
 pub use version::{ClusterVersion, Release};
 
@@ -204,6 +207,12 @@ impl Collection {
         Self { namespace, uuid, options, sharding, shards }
     }
 
+    /// Returns the pattern that places its documents; `None` if it is divided by ranges of `_id`.
+    #[must_use]
+    pub fn shard_key(&self) -> Option<&Bytes> {
+        self.sharding.as_ref().map(|it| &it.key).filter(|key| **key != Sharding::BY_ID)
+    }
+
     /// The number of its topic's partitions.
     #[must_use]
     pub fn partitions(&self) -> u32 {
@@ -211,7 +220,7 @@ impl Collection {
     }
 }
 
-/// The shard key of a collection. It is fixed for the life of the topic.
+/// The shard key of a collection. The number of partitions is fixed for the life of the topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sharding {
     /// The pattern, as a BSON document.
@@ -221,6 +230,9 @@ pub struct Sharding {
 }
 
 impl Sharding {
+    /// The pattern `{_id: 1}`, which places documents as no pattern does.
+    pub const BY_ID: &[u8] = b"\x0e\0\0\0\x10_id\0\x01\0\0\0\0";
+
     /// Returns `None` unless there are 1 to [`SHARDS_MAX`] partitions.
     #[must_use]
     pub fn even(key: Bytes, partitions: u32) -> Option<Self> {
@@ -341,6 +353,8 @@ pub struct Catalog {
     meta_first: Vec<Replica>,
     regions: Arc<Regions>,
     version: ClusterVersion,
+    balancing: Balancing,
+    zones: Zones,
     backup: Option<Backup>,
     restore: Option<Restore>,
     ids: Ids,
@@ -376,6 +390,8 @@ impl Catalog {
             meta_first: Vec::new(),
             regions: Arc::default(),
             version: ClusterVersion::FIRST,
+            balancing: Balancing::default(),
+            zones: Zones::new(),
             backup: None,
             restore: None,
             ids: Ids {
@@ -659,6 +675,14 @@ impl Catalog {
             }
             MetaRecord::Version(version) => {
                 self.version = version;
+                Ok(Vec::new())
+            }
+            MetaRecord::Balancing(balancing) => {
+                self.balancing = balancing;
+                Ok(Vec::new())
+            }
+            MetaRecord::Zones(zones) => {
+                self.zones = zones;
                 Ok(Vec::new())
             }
             MetaRecord::Backup(backup) => {

@@ -13,6 +13,8 @@
 //!                     "homes":1,"rack":"","meta":1,"state":"in",
 //!                     "release":{"name":"0.1.0","oldest":1,"newest":2}}
 //!   version          {"v":1,"cluster":2}
+//!   balancing        {"v":1,"state":{"is_paused":false,"splits":true,"split_bytes":77,..}}
+//!   zones            {"v":1,"state":{"eu":[1,2,3]}}
 //!   backup           {"v":1,"state":{"location":{"url":"/backups","key":[7,..]},"keep_ms":77,..}}
 //!   restore          {"v":1,"state":{"id":77,"request":{..},"time_ms":77,"state":"copying",..}}
 //!   meta             {"v":1,"first":[[1,1]]}
@@ -69,6 +71,7 @@ use super::{
     Account, Backup, CatalogError, ClusterVersion, Collection, Departure, FOUNDER, Fate, Ids,
     LogDirId, META, Namespace, Node, Partition, Quota, QuotaEntity, Renamed, Replica, Replicas,
     Restore, Sharding, Topic, TopicSettings,
+    balancing::{Balancing, Zones},
     regions::Regions,
     shard_map::{
         ShardMap,
@@ -111,6 +114,8 @@ pub(super) enum MetaRecord {
     MetaFirst(Vec<Replica>),
     Regions(Box<Regions>),
     Version(ClusterVersion),
+    Balancing(Balancing),
+    Zones(Zones),
     Backup(Option<Backup>),
     Restore(Restore),
 }
@@ -299,7 +304,9 @@ struct VersionOnly {
 }
 
 pub(super) fn topic(topic: &Topic, version: ClusterVersion) -> Record {
-    let shards = topic.shards().filter(|it| it.has_handovers() || !it.outcomes().is_empty());
+    let shards = topic
+        .shards()
+        .filter(|it| it.has_handovers() || !it.outcomes().is_empty() || !it.zones().is_empty());
     let value = TopicValue {
         v: match &topic.collection {
             _ if shards.is_some() => HANDOVER_VERSION,
@@ -514,6 +521,16 @@ pub(super) fn version(cluster: ClusterVersion) -> Record {
     Record { key: Bytes::from_static(b"version"), value: Some(json(&value)) }
 }
 
+pub(super) fn balancing(state: &Balancing) -> Record {
+    let value = StateValue { v: VERSION, state };
+    Record { key: Bytes::from_static(b"balancing"), value: Some(json(&value)) }
+}
+
+pub(super) fn zones(state: &Zones) -> Record {
+    let value = StateValue { v: VERSION, state };
+    Record { key: Bytes::from_static(b"zones"), value: Some(json(&value)) }
+}
+
 pub(super) fn backup(settings: Option<&Backup>) -> Record {
     let value = settings.map(|state| json(&StateValue { v: VERSION, state }));
     Record { key: Bytes::from_static(b"backup"), value }
@@ -605,6 +622,8 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
         }
         ("meta", Some(v)) => Ok(MetaRecord::MetaFirst(parse::<MetaValue>(key, v)?.first)),
         ("regions", Some(v)) => Ok(MetaRecord::Regions(parse::<StateValue<_>>(key, v)?.state)),
+        ("balancing", Some(v)) => Ok(MetaRecord::Balancing(parse::<StateValue<_>>(key, v)?.state)),
+        ("zones", Some(v)) => Ok(MetaRecord::Zones(parse::<StateValue<_>>(key, v)?.state)),
         ("backup", None) => Ok(MetaRecord::Backup(None)),
         ("backup", Some(v)) => Ok(MetaRecord::Backup(Some(parse::<StateValue<_>>(key, v)?.state))),
         ("restore", Some(v)) => Ok(MetaRecord::Restore(parse::<StateValue<_>>(key, v)?.state)),

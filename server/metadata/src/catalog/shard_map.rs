@@ -1,12 +1,14 @@
 //! The shard map of a collection: which shard owns which keys during which commit times.
 //!
-//! The *key* of a document is the encoding of its `_id` or, if the collection has a shard key, the
-//! hash of that as eight big-endian bytes. The keys of a shard never change: a *handover* gives them
-//! to new shards, and numbers are never reused.
+//! The *key* of a document is the encoding of its `_id` or of its shard key. If that has a hashed
+//! field, it is the hash as eight big-endian bytes. The keys of a shard never change: a *handover* gives
+//! them to new shards, and numbers are never reused.
 //!
 //! ```text
-//!   filling --(handover commits)--> serving --(next handover)--> sealed --(history ends)--> retired
+//!   filling --(handover)--> serving --(handover)--> sealed --(history ends)--> faded --> retired
 //! ```
+//!
+//! Consumers receive only the deletes of a faded shard, as they do of a compacted log.
 //!
 //! A collection begins with one shard for each partition of its topic. That shard stays in the map
 //! for ever, because its log then holds the order of the partition's later shards.
@@ -62,6 +64,25 @@ pub struct Boundary {
     pub offset: u64,
 }
 
+/// The pattern of a shard key, as a BSON document; empty for the ranges of `_id`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyPattern(#[serde(with = "as_hex")] pub Bytes);
+
+/// Keys whose shards belong on the nodes of a zone.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ZoneRange {
+    /// The name of the zone.
+    pub zone: String,
+    /// The keys.
+    pub keys: Keys,
+    /// Their lower bound, as [`Shard::min`].
+    #[serde(with = "as_hex")]
+    pub min: Bytes,
+    /// Their upper bound, in the same form.
+    #[serde(with = "as_hex")]
+    pub max: Bytes,
+}
+
 /// One shard of a collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shard {
@@ -71,9 +92,12 @@ pub struct Shard {
     pub partition: u32,
     /// What it owns.
     pub keys: Keys,
-    /// Its lowest `_id`, as the BSON document `{_id: ...}`; empty if its keys do not begin at one.
+    /// The fields of its lowest key, as a BSON document; empty if its keys do not begin at a value.
     #[serde(with = "as_hex")]
     pub min: Bytes,
+    /// The shard key that its keys belong to, if the collection has got another one since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_key: Option<KeyPattern>,
     /// Whether it is the target of a handover that is not decided.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_filling: bool,
@@ -111,6 +135,9 @@ pub struct Handover {
     pub sources: Vec<u32>,
     /// The random id of the task that carries it out; 0 until one has claimed it.
     pub runner: u64,
+    /// The shard key of the targets, if the collection gets another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<KeyPattern>,
 }
 
 /// How a handover has ended.
@@ -145,7 +172,11 @@ pub struct ShardMap {
     serving: Vec<usize>,
     pub(super) next_number: u32,
     pub(super) changed_at: u64,
+    pub(super) faded_until: u64,
     pub(super) retired_until: u64,
+    /// Ascending and disjoint.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) zones: Vec<ZoneRange>,
     pub(super) handover: Option<Handover>,
     outcomes: Vec<HandoverOutcome>,
 }
@@ -173,6 +204,7 @@ impl ShardMap {
             partition: number,
             keys: Keys { start: start(number), end: start(number + 1) },
             min: Bytes::new(),
+            former_key: None,
             is_filling: false,
             birth: Boundary::default(),
             seal: None,
@@ -244,9 +276,38 @@ impl ShardMap {
         start: &[u8],
         end: &[u8],
     ) -> impl Iterator<Item = &'a Shard> + use<'a> {
+        let all = Keys::ALL;
+        let (start, end) =
+            if self.has_former_key() { (&*all.start, &*all.end) } else { (start, end) };
         let first = self.serving.partition_point(|at| *self.all[*at].keys.end <= *start);
         let after = self.serving.partition_point(|at| *self.all[*at].keys.start < *end);
         self.serving.get(first..after).unwrap_or_default().iter().map(|at| &self.all[*at])
+    }
+
+    /// Whether this is the map of a time at which the collection had another shard key. Any of its
+    /// shards may then have any of the present keys.
+    #[must_use]
+    pub fn has_former_key(&self) -> bool {
+        self.serving().next().is_some_and(|shard| shard.former_key.is_some())
+    }
+
+    /// Returns the present keys of which a shard has, or had, any.
+    #[must_use]
+    pub fn keys_of(&self, number: u32) -> Keys {
+        let known = self.get(number).filter(|shard| shard.former_key.is_none());
+        known.map_or(Keys::ALL, |shard| shard.keys.clone())
+    }
+
+    /// Returns the ranges that are bound to zones, in the order of their keys.
+    #[must_use]
+    pub fn zones(&self) -> &[ZoneRange] {
+        &self.zones
+    }
+
+    /// Returns the range of a zone that has all of these keys.
+    #[must_use]
+    pub fn zone_of(&self, keys: &Keys) -> Option<&ZoneRange> {
+        self.zones.iter().find(|it| it.keys.within(keys) == *keys)
     }
 
     /// Returns the shards that were sealed after a commit time and are not retired, the oldest first.
@@ -275,6 +336,12 @@ impl ShardMap {
     #[must_use]
     pub fn changed_at(&self) -> u64 {
         self.changed_at
+    }
+
+    /// The commit time of the last handover whose sources have faded; 0 if there is none.
+    #[must_use]
+    pub fn faded_until(&self) -> u64 {
+        self.faded_until
     }
 
     /// The commit time of the last handover whose sources are retired; 0 if there is none.

@@ -4,7 +4,7 @@ use crate::{
     Request, ensure,
     fields::{Flag, Uuid, read_fields, refuse},
 };
-use millpond_bson::{ArrayRef, Document, DocumentRef, ValueRef};
+use millpond_bson::{ArrayRef, Document, DocumentRef, Number, ValueRef};
 use millpond_query::{Code, Collator, Error, Result};
 
 /// Parses `enableSharding`, and returns the database.
@@ -23,9 +23,11 @@ pub struct ShardCollection<'a> {
     pub key: Document,
     /// The number of shards, unless the server is to choose it.
     pub shards: Option<u64>,
+    /// Whether the key gets a unique index.
+    pub is_unique: bool,
 }
 
-/// Parses `shardCollection`.
+/// Parses `shardCollection` and `reshardCollection`.
 pub fn shard_collection(request: &Request) -> Result<ShardCollection<'_>> {
     read_fields!(request.arguments(), {
         "key" => key: Document,
@@ -39,11 +41,16 @@ pub fn shard_collection(request: &Request) -> Result<ShardCollection<'_>> {
     refuse(zones.0, "presplitHashedZones")?;
     refuse(time_series.is_some(), "a sharded time series collection")?;
     refuse(uuid.is_some(), "collectionUUID")?;
-    ensure!(!unique.0, Code::INVALID_OPTIONS, "a hashed shard key cannot be unique");
+    let is_hashed = key.iter().any(|(_, kind)| kind.as_str().is_some());
+    ensure!(!unique.0 || !is_hashed, Code::INVALID_OPTIONS, "a hashed shard key cannot be unique");
     let is_simple = Collator::parse(&collation.unwrap_or_default())?.is_none();
     ensure!(is_simple, Code::BAD_VALUE, "the collation of a shard key must be simple");
     let (namespace, shards) = (request.collection()?, shards.filter(|count| *count > 0));
-    Ok(ShardCollection { namespace, key: key.detach(), shards })
+    // The catalog compares patterns by their bytes.
+    let canonical =
+        |kind: ValueRef<'_>| if kind.as_i32() == Some(1) { 1.into() } else { kind.to_value() };
+    let key = key.iter().map(|(path, kind)| (path, canonical(kind))).collect();
+    Ok(ShardCollection { namespace, key, shards, is_unique: unique.0 })
 }
 
 /// A shard of a collection, which MongoDB calls a chunk.
@@ -126,13 +133,60 @@ pub fn move_chunk(request: &Request) -> Result<MoveChunk<'_>> {
         "core" => core: Option<u64>,
     });
     ensure!(to.is_some() || core.is_some(), Code::BAD_VALUE, "moveChunk needs 'to' or 'core'");
-    let unknown = || Error::bad_value("'to' must be a name from listShards, such as node2");
-    let node =
-        to.map(|name| name.strip_prefix("node").and_then(|id| id.parse().ok()).ok_or_else(unknown));
+    let node = to.map(node_of);
     let core =
         core.map(|it| u16::try_from(it).map_err(|_| Error::bad_value("there is no such core")));
     let (node, core) = (node.transpose()?, core.transpose()?);
     Ok(MoveChunk { namespace: request.collection()?, chunk: chunk(number, find)?, node, core })
+}
+
+fn node_of(name: &str) -> Result<u64> {
+    let unknown = || Error::bad_value("a shard has a name from listShards, such as node2");
+    name.strip_prefix("node").and_then(|id| id.parse().ok()).ok_or_else(unknown)
+}
+
+/// Parses `addShardToZone` and `removeShardFromZone`. Returns the node and the zone.
+pub fn zone_member(request: &Request) -> Result<(u64, &str)> {
+    read_fields!(request.arguments(), { "zone" => zone: &str });
+    Ok((node_of(request.collection()?)?, zone))
+}
+
+/// Parses `updateZoneKeyRange`. Returns the namespace, the bounds, and the zone unless it is removed.
+pub fn zone_range(request: &Request) -> Result<(&str, [Document; 2], Option<&str>)> {
+    read_fields!(request.arguments(), {
+        "min" => min: Document,
+        "max" => max: Document,
+        "zone" => zone: Option<&str>,
+    });
+    Ok((request.collection()?, [min.detach(), max.detach()], zone))
+}
+
+/// The settings that `configureBalancer` changes. MongoDB has no such command.
+#[derive(Debug)]
+pub struct BalancerSettings {
+    /// Whether shards are split and merged.
+    pub splits: Option<bool>,
+    /// The load from which a core is busy, from 0 to 100.
+    pub busy_percent: Option<f64>,
+    /// The size at which a shard is split.
+    pub split_bytes: Option<u64>,
+    /// The time after which a silent node is replaced.
+    pub repair_after_ms: Option<u64>,
+    /// The rate of copies.
+    pub copy_bytes_per_s: Option<u64>,
+}
+
+/// Parses `configureBalancer`.
+pub fn configure_balancer(request: &Request) -> Result<BalancerSettings> {
+    read_fields!(request.arguments(), {
+        "splits" => splits: Option<bool>,
+        "busyPercent" => busy: Option<Number>,
+        "splitBytes" => split_bytes: Option<u64>,
+        "repairAfterMs" => repair_after_ms: Option<u64>,
+        "copyBytesPerSecond" => copy_bytes_per_s: Option<u64>,
+    });
+    let busy_percent = busy.map(Number::to_f64);
+    Ok(BalancerSettings { splits, busy_percent, split_bytes, repair_after_ms, copy_bytes_per_s })
 }
 
 /// Parses `listChunks`, and returns the namespace.

@@ -230,6 +230,7 @@ fn long_reads_leave_the_core() {
             cluster_time,
             membership: None,
             knows_seal: false,
+            stale_ms_max: None,
         };
         let scanned = async { Ok(super::execute(Rc::clone(docs.core), shard, request).await?) };
         let page = off_core(docs, scanned).await;

@@ -47,6 +47,7 @@ impl Shard {
             cluster_time: CommitTime(u64::MAX),
             membership: None,
             knows_seal: false,
+            stale_ms_max: None,
         };
         self.core.execute_on_shard(self.group, request).await
     }

@@ -117,6 +117,7 @@ impl Partition {
         now_ms: i64,
         disk: DiskUse,
     ) -> Result<Pending, NodeError> {
+        self.usage.add(super::usage::REQUEST_NS);
         if self.stamp_append_time(&mut batch, now_ms) {
             header = Header::parse(&batch).map_err(NodeError::InvalidBatch)?;
         }

@@ -1,7 +1,7 @@
 //! A query in progress: its input, its pipeline, and the memory of both.
 
 use super::{position::Position, scatter::Scatter, spill::SpillFile, stream::Stream};
-use crate::{address::Address, transaction::Transaction};
+use crate::{address::Address, followers::ReadPreference, transaction::Transaction};
 use millpond_bson::Document;
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{
@@ -92,6 +92,7 @@ pub(crate) struct Cursor {
     pub(crate) concern: ReadConcern,
     /// The transaction whose own changes the later batches see.
     pub(crate) transaction: Option<Arc<Transaction>>,
+    pub(crate) read_preference: Option<ReadPreference>,
     /// `None` without a pipeline.
     pub(crate) scope: Option<Box<Scope>>,
     pub(crate) subqueries: BTreeMap<Requester, OpenSubquery>,
@@ -125,6 +126,7 @@ impl Cursor {
             time_left: None,
             concern: ReadConcern::default(),
             transaction: None,
+            read_preference: None,
             scope: None,
             subqueries: BTreeMap::new(),
             spill_file: None,

@@ -11,7 +11,7 @@ use crate::{
     target::Target,
 };
 use millpond_bson::Document;
-use millpond_metadata::catalog::{Collection, Namespace, regions::Mode};
+use millpond_metadata::catalog::{Namespace, regions::Mode};
 use millpond_query::{Code, Error, index::Index, plan::IndexFilter};
 use millpond_shard::indexes::{IndexCommand, IndexStatus};
 
@@ -44,7 +44,9 @@ impl Indexes<'_> {
         indexes: &[Index],
     ) -> Result<(usize, usize)> {
         let target = self.existing(namespace).await?;
-        indexes.iter().try_for_each(|index| check_shard_key(&target.collection, index))?;
+        indexes.iter().try_for_each(|index| {
+            check_shard_key(shard_key_of(&target.collection).as_ref(), index)
+        })?;
         let before = self.command_first(&target, IndexCommand::List).await?;
         let exists = |new: &Index| before.iter().any(|it| it.is_ready && it.spec == *new.spec());
         if !indexes.iter().all(exists) {
@@ -81,7 +83,7 @@ impl Indexes<'_> {
     ) -> Result<()> {
         let target = self.existing(namespace).await?;
         let altered = index.with_options(&options)?;
-        check_shard_key(&target.collection, &altered)?;
+        check_shard_key(shard_key_of(&target.collection).as_ref(), &altered)?;
         self.check_region(&target, &[altered])?;
         let alter = IndexCommand::Alter(index.name().to_owned(), options);
         self.command_all(&target, alter).await.map(drop)
@@ -147,7 +149,7 @@ impl Indexes<'_> {
         let specs: Vec<_> =
             indexes.into_iter().filter(|it| it.is_ready).map(|it| it.spec).collect();
         for spec in &specs {
-            check_shard_key(&to.collection, &Index::parse(spec, None)?)?;
+            check_shard_key(shard_key_of(&to.collection).as_ref(), &Index::parse(spec, None)?)?;
         }
         if !specs.is_empty() {
             self.command_all(to, IndexCommand::Create(specs)).await?;
@@ -215,8 +217,8 @@ fn add_up(mut sum: Vec<IndexStatus>, more: Vec<IndexStatus>) -> Vec<IndexStatus>
 }
 
 /// Fails for a unique index whose equal keys could be in different shards.
-pub(crate) fn check_shard_key(collection: &Collection, index: &Index) -> Result<()> {
-    let Some(shard_key) = shard_key_of(collection) else { return Ok(()) };
+pub fn check_shard_key(shard_key: Option<&Document>, index: &Index) -> Result<()> {
+    let Some(shard_key) = shard_key else { return Ok(()) };
     let mut fields = index.pattern().iter().map(|(path, _)| path);
     let leads = shard_key.iter().all(|(path, _)| fields.next() == Some(path));
     if index.refuses_duplicates() && !(leads && index.option("collation").is_none()) {

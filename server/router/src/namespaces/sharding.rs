@@ -9,6 +9,7 @@
 
 use super::{Namespaces, close::Demand};
 use crate::{
+    collection::declared_key_of,
     collection::{options_of, shard_key_of},
     cursors::List,
     error::{DocumentError, Result},
@@ -16,7 +17,7 @@ use crate::{
     target::Target,
 };
 use bytes::Bytes;
-use millpond_bson::{Document, Value, compare, doc};
+use millpond_bson::{Document, DocumentBuilder, Value, compare, doc};
 use millpond_metadata::catalog::{
     Closed, Collection, CollectionChange, Namespace, SHARDS_MAX, Sharding,
 };
@@ -31,16 +32,19 @@ const SHARDS_DEFAULT_MAX: usize = 256;
 
 impl Namespaces<'_> {
     /// Shards a collection that is missing or empty by the key `pattern`. Succeeds without a change
-    /// if it is already sharded in this way.
+    /// if it is already sharded in this way. Only a hashed key begins with several shards.
+    ///
+    /// # Errors
+    /// [`DocumentError::is_not_empty`] if it has documents. A handover can then give it the key.
     pub async fn shard_collection(
         self,
         namespace: &Namespace,
         pattern: &Document,
         shards: Option<u64>,
     ) -> Result<()> {
-        ShardKey::parse(pattern)?;
-        let cores = (self.cluster().other_nodes().len() + 1) * self.router.config.cores;
-        let count = shards.unwrap_or(cores.clamp(SHARDS_DEFAULT_MIN, SHARDS_DEFAULT_MAX) as u64);
+        let is_hashed = ShardKey::parse(pattern)?.hashed().is_some();
+        let shards = shards.filter(|_| is_hashed);
+        let count = if is_hashed { shards.unwrap_or(self.default_shards()) } else { 1 };
         let even = |count| Sharding::even(pattern.clone().into_bytes(), count);
         let Some(sharding) = u32::try_from(count).ok().and_then(even) else {
             let message = format!("numInitialChunks must be between 1 and {SHARDS_MAX}");
@@ -54,6 +58,9 @@ impl Namespaces<'_> {
         );
         let mut target = self.create_exactly(new).await?;
         if target.collection.sharding.is_none() {
+            if target.collection.shards.has_handovers() {
+                return Err(DocumentError::not_empty());
+            }
             self.shard_empty(&target, sharding.clone()).await?;
             target =
                 self.metadata().lookup(namespace).ok_or_else(DocumentError::collection_gone)?;
@@ -64,12 +71,21 @@ impl Namespaces<'_> {
         };
         let key = Document::from_trusted(found.key.clone());
         if compare(&key, pattern).is_ne()
-            || (shards.is_some() && found.partitions != sharding.partitions)
+            || (shards.is_some()
+                && found.partitions != sharding.partitions
+                && !target.collection.shards.has_handovers())
         {
             let message = format!("{namespace} already has {} shards by {key}", found.partitions);
             return Err(DocumentError::failed(Code::ALREADY_INITIALIZED, message));
         }
-        self.index_shard_key(namespace, pattern).await
+        self.index_shard_key(namespace, pattern, false).await
+    }
+
+    /// The number of shards that a collection gets with a new key, unless the command has one.
+    #[must_use]
+    pub fn default_shards(self) -> u64 {
+        let cores = (self.cluster().other_nodes().len() + 1) * self.router.config.cores;
+        cores.clamp(SHARDS_DEFAULT_MIN, SHARDS_DEFAULT_MAX) as u64
     }
 
     async fn shard_empty(self, old: &Target, sharding: Sharding) -> Result<()> {
@@ -84,25 +100,37 @@ impl Namespaces<'_> {
         }
         let new = Collection { sharding: Some(sharding), ..Collection::clone(&old.collection) };
         for index in self.indexes().list_indexes(&new.namespace).await?.unwrap_or_default() {
-            check_shard_key(&new, &Index::parse(&index.spec, None)?)?;
+            check_shard_key(shard_key_of(&new).as_ref(), &Index::parse(&index.spec, None)?)?;
         }
         self.replace_empty(old, new).await
     }
 
     /// Creates an index on the shard key, so that a query with the key does not scan its shard.
-    async fn index_shard_key(self, namespace: &Namespace, pattern: &Document) -> Result<()> {
-        let has_key =
-            |spec: &Document| spec.get("key").is_some_and(|key| compare(key, pattern).is_eq());
+    pub async fn index_shard_key(
+        self,
+        namespace: &Namespace,
+        pattern: &Document,
+        is_unique: bool,
+    ) -> Result<()> {
+        let has_key = |spec: &Document| {
+            spec.get("key").is_some_and(|key| compare(key, pattern).is_eq())
+                && (!is_unique || spec.get("unique").is_some_and(|it| it.is_truthy()))
+        };
         let existing = self.indexes().list_indexes(namespace).await?.unwrap_or_default();
-        if *pattern == (doc! { "_id": "hashed" })
+        if pattern.len() == 1 && pattern.contains_key("_id")
             || existing.iter().any(|index| index.is_ready && has_key(&index.spec))
         {
             return Ok(());
         }
         let parts =
             pattern.iter().map(|(path, kind)| format!("{path}_{}", kind.as_str().unwrap_or("1")));
-        let spec = doc! { "key": pattern, "name": Vec::from_iter(parts).join("_") };
-        self.indexes().create_indexes(namespace, &[Index::parse(&spec, None)?]).await.map(drop)
+        let mut spec = DocumentBuilder::new();
+        spec.append("key", pattern).append("name", Vec::from_iter(parts).join("_").as_str());
+        spec.append_some("unique", is_unique.then_some(true));
+        self.indexes()
+            .create_indexes(namespace, &[Index::parse(&spec.finish(), None)?])
+            .await
+            .map(drop)
     }
 
     /// Returns the documents of `config.collections`.
@@ -118,7 +146,7 @@ impl Namespaces<'_> {
             doc! {
                 "_id": collection.namespace.as_str(),
                 "uuid": Value::uuid(collection.uuid),
-                "key": shard_key_of(&collection),
+                "key": declared_key_of(&collection),
                 "unique": false,
             }
         };

@@ -137,7 +137,13 @@ impl Queries<'_> {
         let was_sharded_since = old.sharding.is_none() && collection.sharding.is_some();
         match &mut cursor.input {
             // The collection was empty when it was sharded.
-            input if collection.uuid == old.uuid && was_sharded_since => *input = Input::Nothing,
+            input
+                if collection.uuid == old.uuid
+                    && was_sharded_since
+                    && !collection.shards.has_handovers() =>
+            {
+                *input = Input::Nothing
+            }
             _ if collection.options != old.options || collection.sharding != old.sharding => {
                 return Err(DocumentError::collection_gone());
             }

@@ -89,6 +89,7 @@ impl Queries<'_> {
         cursor.origin = origin();
         cursor.charge_idle()?;
         cursor.transaction.clone_from(&self.caller.transaction);
+        cursor.read_preference = self.caller.read_preference;
         // The time limit of a tailable cursor is that of its first batch.
         cursor.time_left = self.time_left().filter(|_| !options.is_tailable && !cursor.awaits_data);
         let idle_max = if options.no_timeout { IDLE_WITHOUT_TIMEOUT_MAX } else { IDLE_MAX };
@@ -252,6 +253,7 @@ impl Router {
             session,
             deadline,
             transaction: cursor.transaction.clone(),
+            read_preference: cursor.read_preference,
             ..Caller::default()
         };
         let docs = Queries::new(&self, &caller);

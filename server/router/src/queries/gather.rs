@@ -50,7 +50,11 @@ impl Queries<'_> {
             }
             shards = self.router.successors(&shards, concern)?;
         };
-        query.cursor.input = Input::Shards(Box::new(Scatter::new(positions)));
+        // After a merge there may be only one, for which the plan will have no order to merge by.
+        query.cursor.input = match <[_; 1]>::try_from(positions) {
+            Ok([only]) => Input::Shard(only),
+            Err(several) => Input::Shards(Box::new(Scatter::new(several))),
+        };
         query.cursor.snapshot = self.snapshot_time(concern);
         Ok(())
     }

@@ -183,8 +183,11 @@ impl Queries<'_> {
         let name = namespace.as_str().to_owned();
         let is_plain = options.is_plain() && target.as_ref().and_then(Target::collation).is_none();
         let has_one_owner = |range: &KeyRange| {
-            let is_by_id =
-                |it: &Target| it.collection.sharding.is_none() && range.as_point().is_some();
+            let is_by_id = |it: &Target| {
+                it.collection.shard_key().is_none()
+                    && !it.collection.shards.has_former_key()
+                    && range.as_point().is_some()
+            };
             target.as_ref().is_none_or(|it| !it.is_sharded() || is_by_id(it))
         };
         if is_plain

@@ -8,7 +8,7 @@
 
 use super::{
     Writes,
-    route::{Route, Selector, Spread},
+    route::{Route, Selector, Spread, parse_key},
     statement_ids::StatementIds,
 };
 use crate::{
@@ -24,7 +24,6 @@ use millpond_query::{Code, KeyRange};
 use millpond_runtime::Rt;
 use millpond_shard::{
     Action, Ballot, CommitTime, Malformed, Modify, Offer, Outcome, Statement, Step, Write, Written,
-    key::ShardKey,
 };
 use std::{collections::BTreeMap, mem};
 
@@ -32,8 +31,18 @@ impl Writes<'_> {
     /// Executes a write on a collection that has a shard key, or has had a handover. Returns `None` if
     /// it was dropped or renamed before the write had any effect.
     pub(super) async fn distribute(self, target: Target, write: &Write) -> Result<Option<Written>> {
-        let (router, pattern) = (self.router, shard_key_of(&target.collection));
-        let key = pattern.as_ref().map(ShardKey::parse).transpose()?.zip(pattern);
+        if let Some(written) = self.insert_in_transaction(&target, write).await? {
+            return Ok(Some(written));
+        }
+        self.send_rounds(target, write).await
+    }
+
+    pub(super) async fn send_rounds(
+        self,
+        target: Target,
+        write: &Write,
+    ) -> Result<Option<Written>> {
+        let router = self.router;
         let mut context = router
             .evaluator()
             .context(write, router.cluster().record_ms(), router.cluster().cluster_time())
@@ -45,7 +54,7 @@ impl Writes<'_> {
         let mut rounds = Rounds {
             docs: self,
             target,
-            selector: Selector { router, write, key, context },
+            selector: Selector { router, write, context },
             write,
             template: Write { statements: Vec::new(), ..write.clone() },
             ids: StatementIds::new(write),
@@ -135,15 +144,17 @@ impl Rounds<'_> {
     /// Executes the statements that have no outcome.
     async fn pass(&mut self) -> Result<(), Halt> {
         let witnesses = self.docs.witnesses(&self.target, self.write.retry_id).await?;
+        let key = parse_key(shard_key_of(&self.target.collection))?;
         for position in 0..self.write.statements.len() {
             if self.outcomes[position].is_some() {
                 continue;
             }
             self.docs.router.rt.yield_if_needed().await;
-            let selection = self.selector.select(&self.target, position).await;
+            let selection = self.selector.select(&self.target, &key, position).await;
             let partition = selection.as_ref().ok().and_then(|it| it.only_partition(&self.target));
             let id = self.ids.assign(position, partition);
-            let route = selection.map(|it| it.route(&self.target, &witnesses, id));
+            let sealed = self.selector.sealed_for(&self.target, &witnesses, (position, id)).await?;
+            let route = selection.map(|it| it.route(&self.target, sealed));
             let joins = matches!(&route, Ok(Route::One(to, _))
                 if !self.write.ordered || self.round.contains_key(&to.shard.number));
             if !joins {
@@ -256,9 +267,7 @@ impl Rounds<'_> {
     /// Executes a statement once for each key of its shards, whichever shard has that by then.
     async fn change_all(&mut self, position: usize, spread: Spread) -> Result<Outcome, Halt> {
         let (update, mut sum) = (without_upsert(&spread.modify), Outcome::default());
-        let map = &self.target.collection.shards;
-        let keys_of =
-            |to: &Address| map.get(to.shard.number).map_or(Keys::ALL, |it| it.keys.clone());
+        let keys_of = |to: &Address| self.target.collection.shards.keys_of(to.shard.number);
         let mut left = Vec::from_iter(spread.shards.iter().map(|to| (*to, keys_of(to), false)));
         while !left.is_empty() {
             let request = |(to, Keys { start, end }, is_part): &(Address, Keys, bool)| {
@@ -267,6 +276,16 @@ impl Rounds<'_> {
             };
             let outcomes = self.send_each(position, left.iter().map(request).collect()).await?;
             let current = self.docs.router.with_current_shards(&self.target);
+            if current.collection.shard_key() != self.target.collection.shard_key()
+                && outcomes.contains(&None)
+            {
+                if sum.count == 0 && outcomes.iter().flatten().all(|it| it.count == 0) {
+                    return Err(Halt::Moved);
+                }
+                let why =
+                    "the collection got another shard key while the statement was running".into();
+                return Err(DocumentError::Unavailable { why, maybe_applied: true }.into());
+            }
             for ((_, keys, _), outcome) in mem::take(&mut left).into_iter().zip(outcomes) {
                 let Some(Outcome { count, modified, error, .. }) = outcome else {
                     left.extend(current.collection.shards.owners_of(&keys.start, &keys.end).map(
@@ -295,6 +314,7 @@ impl Rounds<'_> {
     async fn change_best(&mut self, position: usize, spread: Spread) -> Result<Outcome, Halt> {
         let (router, mut retries) = (self.docs.router, Retries::default());
         let (update, mut outbid_at) = (without_upsert(&spread.modify), CommitTime::default());
+        let mut may_repeat_upsert = self.docs.caller.transaction.is_none();
         loop {
             let time = router.cluster().cluster_time().max(outbid_at).next();
             router.cluster().observe_cluster_time(time);
@@ -320,8 +340,13 @@ impl Rounds<'_> {
                 let step = Some(Step::Execute { ballot, rank_max });
                 let outcome =
                     self.send_one(position, to, Modify { step, ..modify.clone() }).await?;
+                let is_duplicate =
+                    outcome.error.as_ref().is_some_and(|it| it.code == Code::DUPLICATE_KEY);
                 match outcome.offer.as_deref() {
                     Some(Offer::Outbid(time)) => outbid_at = *time,
+                    // Another shard may have got a match since its probe.
+                    _ if is_duplicate && *modify != update && mem::take(&mut may_repeat_upsert) => {
+                    }
                     _ if outcome.count > 0 || outcome.error.is_some() || is_passed => {
                         return Ok(outcome);
                     }

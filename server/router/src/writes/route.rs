@@ -42,23 +42,67 @@ pub(super) struct Spread {
 pub(super) struct Selector<'a> {
     pub(super) router: &'a Router,
     pub(super) write: &'a Write,
-    /// The shard key and its pattern. Without one, the keys are those of `_id`.
-    pub(super) key: Option<(ShardKey, Document)>,
     pub(super) context: Context,
 }
 
+/// A shard key and its pattern. Without one, the keys are those of `_id`.
+pub(super) type Key = Option<(ShardKey, Document)>;
+
+pub(super) fn parse_key(pattern: Option<Document>) -> Result<Key> {
+    Ok(pattern.as_ref().map(ShardKey::parse).transpose()?.zip(pattern))
+}
+
 impl Selector<'_> {
+    /// Returns the sealed shards that may have executed the statement with a position and an id, the
+    /// oldest first. If the first is the only one that could, also returns true.
+    pub(super) async fn sealed_for(
+        &self,
+        target: &Target,
+        witnesses: &[Witness],
+        (position, id): (usize, u32),
+    ) -> Result<(Vec<Address>, bool)> {
+        let (mut all, mut is_only) = (Vec::new(), false);
+        for Witness { shard, .. } in witnesses.iter().filter(|it| it.last >= id) {
+            let pattern =
+                shard.former_key.as_ref().map_or(target.collection.shard_key(), |it| Some(&it.0));
+            let key = parse_key(
+                pattern.filter(|it| !it.is_empty()).cloned().map(Document::from_trusted),
+            )?;
+            let Ok(Selection { keys, home, .. }) = self.select(target, &key, position).await else {
+                continue;
+            };
+            if keys.iter().any(|it| shard.keys.overlaps(&it.start, &it.end))
+                || home.as_ref().is_some_and(|it| shard.keys.contains(it))
+            {
+                let is_point =
+                    home.is_none() && matches!(&keys[..], [only] if only.as_point().is_some());
+                is_only |= all.is_empty() && is_point;
+                all.push(ShardId { topic_id: target.topic_id, number: shard.number }.into());
+            }
+        }
+        Ok((all, is_only))
+    }
+
     /// Returns the keys of the statement at a position of the write.
-    pub(super) async fn select(&self, target: &Target, position: usize) -> Result<Selection> {
-        let shard_key = self.key.as_ref().map(|(key, _)| key);
+    pub(super) async fn select(
+        &self,
+        target: &Target,
+        key: &Key,
+        position: usize,
+    ) -> Result<Selection> {
+        let (shard_key, pattern) = key.as_ref().map(|(key, pattern)| (key, pattern)).unzip();
         let modify = match &self.write.statements[position] {
-            Statement::Insert(document) => return self.select_insert(target, document, position),
+            Statement::Insert(document) => {
+                return self.select_insert(target, shard_key, document, position);
+            }
             Statement::Modify(modify) => modify,
         };
         let plan = self.router.evaluator().plan(modify, self.write, &self.context).await?;
         let (filter, context) = (plan.filter(), plan.context());
         let (keys, home) = match shard_key {
-            Some(key) if plan.upsert => (point_of(key.hash_of_upsert(filter, context)?), None),
+            Some(key) if plan.upsert => {
+                (vec![KeyRange::point(key.key_of_upsert(filter, context)?)], None)
+            }
             Some(key) => (key.ranges_for(filter, context), None),
             None => {
                 // A filter that is too long to be analysed here goes to all shards.
@@ -69,7 +113,7 @@ impl Selector<'_> {
                 (keys, if plan.upsert && !has_id { Some(self.home_of(plan).await?) } else { None })
             }
         };
-        let shard_key = self.key.as_ref().map(|(_, pattern)| pattern.clone());
+        let shard_key = pattern.cloned();
         Ok(Selection {
             keys,
             home,
@@ -91,10 +135,18 @@ impl Selector<'_> {
     fn select_insert(
         &self,
         target: &Target,
+        shard_key: Option<&ShardKey>,
         document: &Document,
         position: usize,
     ) -> Result<Selection> {
-        let shard_key = self.key.as_ref().map(|(key, _)| key);
+        let has_id_range =
+            |key: &ShardKey| key.hashed().is_none() && key.fields().iter().any(|it| it.is_id());
+        if shard_key.is_some_and(has_id_range) && !document.contains_key("_id") {
+            return Err(Error::new(
+                Code::SHARD_KEY_NOT_FOUND,
+                "the shard key needs the document's _id",
+            ));
+        }
         let insert =
             |keys, document| Selection { keys, home: None, statement: Statement::Insert(document) };
         if !shard_key.is_some_and(ShardKey::hashes_id) || document.contains_key("_id") {
@@ -113,12 +165,8 @@ impl Selector<'_> {
         let id = id.ok_or_else(|| Error::new(Code::INTERNAL_ERROR, "no _id was found"))?;
         let mut whole = DocumentBuilder::with_capacity(document.byte_len() + 32);
         whole.append("_id", id).append_all(document);
-        Ok(insert(point_of(hash), whole.finish()))
+        Ok(insert(vec![KeyRange::point(hash.to_be_bytes())], whole.finish()))
     }
-}
-
-fn point_of(hash: u64) -> Vec<KeyRange> {
-    vec![KeyRange::point(hash.to_be_bytes())]
 }
 
 impl Selection {
@@ -132,20 +180,15 @@ impl Selection {
             .then_some(partition)
     }
 
-    /// Returns the route of the statement with this id.
-    pub(super) fn route(self, target: &Target, witnesses: &[Witness], id: u32) -> Route {
+    /// Returns the route of the statement, with the result of [`Selector::sealed_for`].
+    pub(super) fn route(
+        self,
+        target: &Target,
+        (mut shards, is_only): (Vec<Address>, bool),
+    ) -> Route {
         let Self { keys, home, statement } = self;
-        let has_seen = |Witness { shard, last }: &&Witness| {
-            let has_match = keys.iter().any(|it| shard.keys.overlaps(&it.start, &it.end));
-            *last >= id && (has_match || home.as_ref().is_some_and(|it| shard.keys.contains(it)))
-        };
-        let sealed = witnesses.iter().filter(has_seen).map(|it| it.shard.number);
-        let mut shards = Vec::from_iter(
-            sealed.map(|number| ShardId { topic_id: target.topic_id, number }.into()),
-        );
-        let is_point = home.is_none() && matches!(&keys[..], [only] if only.as_point().is_some());
-        if let (true, Some(oldest)) = (is_point, shards.first()) {
-            return Route::One(*oldest, statement);
+        if is_only {
+            return Route::One(shards[0], statement);
         }
         shards.extend(target.owners_of(&keys));
         let home = home.map(|key| target.owner_of(&key));

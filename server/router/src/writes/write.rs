@@ -142,7 +142,7 @@ impl Writes<'_> {
             let collated = with_options(write, target.collation(), self.rules_of(&target));
             let write = collated.as_ref().unwrap_or(write);
             let collection = &target.collection;
-            if collection.sharding.is_none() && collection.shards.changed_at() == 0 {
+            if collection.shard_key().is_none() && collection.shards.changed_at() == 0 {
                 if let Routed::Reply(written) =
                     self.shards().at_range(target.first_shard(), write).await?
                 {

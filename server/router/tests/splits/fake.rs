@@ -27,6 +27,7 @@ use millpond_shard::{
     Scan, Scanned, ShardId, Statement, Write, Written,
     evaluate::{Plan, Verdict},
     key::ShardKey,
+    key::placement_key,
     transaction::GroupOffset,
 };
 use millpond_telemetry::activity::Activity;
@@ -165,7 +166,7 @@ impl Fake {
         let start = Bytes::copy_from_slice(&first.midpoint(last).to_be_bytes());
         let (id, next) = (shards.len() as u64, map.next_number());
         let targets = vec![NewShard::default(), NewShard { start, ..NewShard::default() }];
-        self.step(ShardStep::Plan(HandoverPlan { id, sources: vec![number], targets }));
+        self.step(ShardStep::Plan(HandoverPlan { key: None, id, sources: vec![number], targets }));
         let (generation, time) = (self.topic().generation(), CommitTime::from_ms(NOW_MS).0);
         let ends = vec![(number, 0), (next, 0), (next + 1, 0)];
         self.step(ShardStep::Commit { id, generation, time, ends });
@@ -299,10 +300,8 @@ fn key_of(document: &Document, field: &str) -> Vec<u8> {
 }
 
 fn hash_of(document: &Document) -> [u8; 8] {
-    ShardKey::parse(&pattern())
-        .and_then(|key| key.hash_of(document))
-        .expect("it is valid")
-        .to_be_bytes()
+    let placed = ShardKey::parse(&pattern()).and_then(|key| placement_key(Some(&key), document));
+    placed.expect("it is valid").try_into().expect("it is a hash")
 }
 
 fn new_catalog(shards: u32) -> Catalog {

@@ -301,6 +301,7 @@ async fn load(shard: &Execution<'_>, entry: &Entry, time: CommitTime) -> Result<
     for (step, intent) in (0..).zip(intents) {
         shard.rt().yield_if_needed().await;
         locks.push(Resource::Document(intent.key.clone()));
+        locks.extend(intent.origin.map(|origin| Resource::Session(origin.transaction.session)));
         let stored = storage.get(&intent.key, Time::LATEST).await?;
         // Releases that numbered no writes had one change of each document, and logged no steps.
         let is_unnumbered = intent.write_number == 0;

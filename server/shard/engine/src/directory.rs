@@ -23,7 +23,7 @@ use millpond_log::Log;
 use millpond_raft::Driver;
 use millpond_resources::evaluator::Turn;
 use millpond_runtime::{FxHashMap, GroupId, Offset, Rt, Runtime, SchedulingClass};
-use millpond_shard::{Changed, ErrorKind, Wire, record::Change};
+use millpond_shard::{Changed, ErrorKind, Totals, Wire, record::Change};
 use millpond_store::{Incarnation, IncarnationInfo, Store};
 use millpond_telemetry::metrics::DocumentSnapshot;
 use owner::Owner;
@@ -254,6 +254,13 @@ impl Directory {
         }
         let progress = self.stored(group).map(|stored| stored.progress).unwrap_or_default();
         progress.applied == end && !Storage::has_backlog(&progress)
+    }
+
+    /// Returns the number and the size of a shard's documents. Does not wake an idle one.
+    pub fn totals(&self, group: GroupId) -> Totals {
+        let active = self.active.borrow().get(&group).map(|it| it.storage().state());
+        let state = active.or_else(|| Storage::state_of(&self.stored(group)?.progress));
+        state.map(|state| state.totals).unwrap_or_default()
     }
 
     fn high_watermark(&self, group: GroupId) -> Offset {

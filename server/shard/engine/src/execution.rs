@@ -3,11 +3,13 @@
 use crate::{
     directory::Directory,
     failure::{Result, lost_workspace, of_log, of_partition, unavailable},
+    follower,
     index_tree::IndexTree,
     indexes::IndexSet,
     leader::Leader,
     locks::Guard,
     replica::Replica,
+    unique::Claims,
     workspace::Workspace,
 };
 use millpond_bson::{Document, DocumentRef, ObjectId, key};
@@ -18,7 +20,7 @@ use millpond_resources::{
     MemoryPermit, MemoryPlan, Pool,
     evaluator::{Evaluator, LARGE_STATEMENT_BYTES},
 };
-use millpond_runtime::{GroupId, Offset, Rt, Runtime};
+use millpond_runtime::{GroupId, LocalBoxFuture, Offset, Rt, Runtime};
 use millpond_shard::{
     CommitTime, ErrorKind, HybridClock, Modify, ShardId, Write,
     ballot::Ballots,
@@ -30,6 +32,7 @@ use millpond_shard::{
     state::State,
     time::{FUTURE_MS_MAX, UNAWAITED_MS_MAX},
     transaction::{Membership, View, write_conflict},
+    unique::{KeyUses, ProbeKeys},
 };
 use millpond_store::Time;
 use millpond_telemetry::metrics::DocumentSnapshot;
@@ -61,7 +64,9 @@ pub struct Life {
     pub stage: Stage,
     /// The time of the handover that gave it its keys.
     pub born: CommitTime,
-    /// Its keys, if they are those of `_id`, and other shards have some.
+    /// Whether its keys are those of `_id`.
+    pub is_by_id: bool,
+    /// These keys, if other shards have some.
     pub ids: Option<Keys>,
 }
 
@@ -99,6 +104,12 @@ pub trait Host {
     fn tenure(&self, group: GroupId) -> Option<Tenure>;
     /// What the local catalog says of the shard itself.
     fn life(&self, group: GroupId) -> Life;
+    /// Sends a probe to all other shards of a shard's collection.
+    fn probe_others(
+        &self,
+        group: GroupId,
+        probe: ProbeKeys,
+    ) -> LocalBoxFuture<'_, Result<Vec<KeyUses>>>;
     /// Whether this region may accept writes as a home.
     fn has_lease(&self) -> bool;
     /// An empty charge to the memory of queries.
@@ -162,30 +173,39 @@ pub struct Execution<'a> {
     pub(crate) replica: Rc<Replica>,
     pub(crate) leader: Rc<Leader>,
     /// The collection when the request arrived; `None` if it is dropped.
-    tenure: Option<Tenure>,
+    pub(crate) tenure: Option<Tenure>,
     /// The shard at the same moment.
     pub(crate) life: Life,
     /// The transaction of the request. A write may advance or pin its view.
     pub(crate) membership: Cell<Option<Membership>>,
     /// The lock of [`crate::locks::Resource::Search`], while the running statement has it.
     pub(crate) search_lock: Cell<Option<Guard>>,
+    pub(crate) claims: Claims,
+    /// At a follower: the latest time whose state is final.
+    pub(crate) follower_time: Option<CommitTime>,
 }
 
 impl<'a> Execution<'a> {
     /// Fails unless this replica leads. Waits briefly during a leadership transfer, and while the
-    /// store lacks records of earlier leaders.
+    /// store lacks records of earlier leaders. A follower may serve a read `at_follower`.
     pub(crate) async fn begin(
         host: &'a dyn Host,
         evaluator: Evaluator<'a>,
         resources: &'a Resources,
         directory: &'a Rc<Directory>,
         partition: Rc<Partition>,
-        membership: Option<Membership>,
+        (membership, at_follower): (Option<Membership>, Option<follower::Read>),
     ) -> Result<Self> {
         let (tenure, mut waited) = (host.tenure(partition.group), Duration::ZERO);
         let mut life = host.life(partition.group);
-        loop {
+        let (replica, leader, follower_time) = loop {
             let obstacle = match partition.serves() {
+                Err(_) if let Some(read) = at_follower.filter(|_| life.stage == Stage::Serving) => {
+                    let replica = directory.replica(partition.group)?;
+                    let (state, time) =
+                        Box::pin(follower::begin(&partition, &replica, read)).await?;
+                    break (replica, state, Some(time));
+                }
                 _ if partition.is_transferring() => "its leadership is being transferred",
                 Err(NodeError::LeaderNotReady) => "its leader was just elected",
                 Err(error) => return Err(of_partition(error)),
@@ -202,19 +222,7 @@ impl<'a> Execution<'a> {
                         if log.start_offset > Offset(0) {
                             life.stage = Stage::Retired;
                         }
-                        return Ok(Self {
-                            host,
-                            evaluator,
-                            resources,
-                            directory,
-                            partition,
-                            replica,
-                            leader,
-                            tenure,
-                            life,
-                            membership: Cell::new(membership),
-                            search_lock: Cell::new(None),
-                        });
+                        break (replica, leader, None);
                     }
                     "its store is catching up on the log"
                 }
@@ -225,7 +233,22 @@ impl<'a> Execution<'a> {
             let pause = READY_POLL.max(waited / 4);
             partition.rt().sleep(pause).await;
             waited += pause;
-        }
+        };
+        Ok(Self {
+            host,
+            evaluator,
+            resources,
+            directory,
+            partition,
+            replica,
+            leader,
+            tenure,
+            life,
+            membership: Cell::new(membership),
+            search_lock: Cell::new(None),
+            claims: Claims::default(),
+            follower_time,
+        })
     }
 
     pub(crate) fn rt(&self) -> &Runtime {

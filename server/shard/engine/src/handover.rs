@@ -34,6 +34,12 @@ pub(crate) fn admit(shard: &Execution<'_>, request: &Request) -> Result<()> {
         | Operation::AwaitTransactions
         | Operation::Freeze(_)
         | Operation::Adopt(_) => return Ok(()),
+        Operation::ProbeKeys(probe)
+            if shard.life.stage == Stage::Serving
+                && shard.tenure.is_some_and(|it| probe.beside == Some(it.generation)) =>
+        {
+            return Ok(());
+        }
         Operation::Scan(scan) => scan.concern,
         Operation::Plan(query) => query.concern,
         _ => ReadConcern::Committed,
@@ -138,5 +144,9 @@ async fn stage(shard: &Execution<'_>, document: Document, exists: bool) -> Resul
 async fn committed_end(shard: &Execution<'_>) -> Result<Response> {
     let state = shard.leader.pending(|pending| pending.state())?;
     shard.leader.wait_visible(state.end).await?;
-    Ok(Response::LogEnd(LogEnd { offset: state.end, time: state.time }))
+    Ok(Response::LogEnd(LogEnd {
+        offset: state.end,
+        time: state.time,
+        documents: state.totals.documents,
+    }))
 }

@@ -11,6 +11,7 @@ use crate::{
     indexes::{IndexSet, entries_of},
     isolation::{self, Blocked},
     locks::{Guard, Resource},
+    unique::{self, Claimed},
 };
 use bytes::Bytes;
 use millpond_bson::{Document, doc, key::Direction};
@@ -72,20 +73,33 @@ impl IndexKeys {
         for (definition, _) in self.set.iter().filter(|(index, _)| index.checks_duplicates()) {
             let Some(tree) = shard.built_tree(definition.id).await? else { continue };
             let kept = keys_of(shard, definition, before).await?;
-            for (index, key) in self.keys.iter().filter(|(index, _)| *index == definition.id) {
-                if kept.binary_search_by(|other| other[..].cmp(key)).is_ok() {
-                    continue;
+            let own = self.keys.iter().filter(|(index, _)| *index == definition.id).map(|it| &it.1);
+            let added =
+                own.filter(|key| kept.binary_search_by(|other| other[..].cmp(key)).is_err());
+            if shard.life.ids.is_some() {
+                let keys = Vec::from_iter(added.clone().cloned());
+                match Box::pin(unique::claim(shard, definition, &keys)).await? {
+                    Claimed::Granted(claims) => locks.extend(claims),
+                    Claimed::Taken(key) => {
+                        return Err(duplicate_key(shard, &definition.index, after, &key).await);
+                    }
+                    Claimed::Contended(blocked) => {
+                        drop(locks);
+                        return Box::pin(unique::give_way(shard)).await.map(|()| Err(blocked));
+                    }
                 }
-                let resource = Resource::Key(*index, key.clone());
+            }
+            for key in added {
+                let resource = Resource::Key(definition.id, key.clone());
                 locks.push(shard.leader.locks().lock(resource.clone()).await);
                 if !isolation::is_free(shard, &resource) {
                     return Ok(Err(Blocked(resource)));
                 }
-                match self.is_taken(shard, definition, &tree, key).await? {
-                    Ok(true) => {
+                match holder_of(shard, definition, &tree, key, &self.id).await? {
+                    Ok(Holder::Present) => {
                         return Err(duplicate_key(shard, &definition.index, after, key).await);
                     }
-                    Ok(false) => {}
+                    Ok(Holder::None | Holder::Former) => {}
                     Err(blocked) => return Ok(Err(blocked)),
                 }
                 if let Some(membership) = shard.membership.get() {
@@ -95,51 +109,6 @@ impl IndexKeys {
             }
         }
         Ok(Ok(locks))
-    }
-
-    /// Returns whether the newest version of another document has a key.
-    async fn is_taken(
-        &self,
-        shard: &Execution<'_>,
-        definition: &Definition,
-        tree: &IndexTree,
-        key: &Bytes,
-    ) -> Result<Result<bool, Blocked>> {
-        // Staged keys come first: they are forgotten only once the store has them.
-        let range = prefix_range(key.to_vec());
-        let mut staged: Vec<Bytes> = shard
-            .leader
-            .pending(|pending| pending.ids_in(definition.id, &range).cloned().collect())?;
-        if shard.membership.get().is_some() {
-            let own = shard.workspace(|own| own.keys_in(Some(definition.id), &range))?;
-            staged.extend(own.into_iter().map(|(_, id)| id));
-        }
-        let storage = shard.replica.storage();
-        let mut stored = Cursor::new(storage, vec![range], Direction::Ascending, Time::LATEST, 2)
-            .in_index(tree.incarnation);
-        loop {
-            let id = match staged.pop() {
-                Some(id) => id,
-                None => match stored.next_entry(shard.rt()).await? {
-                    Some((_, entry)) => entry.id,
-                    None => return Ok(Ok(false)),
-                },
-            };
-            if id == self.id {
-                continue;
-            }
-            // A transaction may be about to remove the key.
-            let owner = Resource::Document(id.clone());
-            if !isolation::is_free(shard, &owner) {
-                return Ok(Err(Blocked(owner)));
-            }
-            if let Some(newest) = shard.newest(&id).await? {
-                let (document, _memory) = shard.examine(&newest).await?;
-                if keys_of(shard, definition, Some(&document)).await?.iter().any(|its| its == key) {
-                    return isolation::check_visible(shard, &id).await.map(|()| Ok(true));
-                }
-            }
-        }
     }
 
     /// Whether no other definitions were staged since the keys were generated.
@@ -159,8 +128,63 @@ impl IndexKeys {
     }
 }
 
+/// Which other document has a key.
+pub(crate) enum Holder {
+    None,
+    /// One whose newest version has given it up.
+    Former,
+    Present,
+}
+
+/// Looks for a document with a key, other than that with the key `own`.
+pub(crate) async fn holder_of(
+    shard: &Execution<'_>,
+    definition: &Definition,
+    tree: &IndexTree,
+    key: &Bytes,
+    own: &[u8],
+) -> Result<Result<Holder, Blocked>> {
+    // Staged keys come first: they are forgotten only once the store has them.
+    let range = prefix_range(key.to_vec());
+    let mut staged: Vec<Bytes> =
+        shard.leader.pending(|pending| pending.ids_in(definition.id, &range).cloned().collect())?;
+    if shard.membership.get().is_some() {
+        // A transaction that probes a shard may not have joined it.
+        let written = shard.workspace(|it| it.keys_in(Some(definition.id), &range));
+        staged.extend(written.into_iter().flatten().map(|(_, id)| id));
+    }
+    let storage = shard.replica.storage();
+    let mut stored = Cursor::new(storage, vec![range], Direction::Ascending, Time::LATEST, 2)
+        .in_index(tree.incarnation);
+    let mut found = Holder::None;
+    loop {
+        let id = match staged.pop() {
+            Some(id) => id,
+            None => match stored.next_entry(shard.rt()).await? {
+                Some((_, entry)) => entry.id,
+                None => return Ok(Ok(found)),
+            },
+        };
+        if id == own {
+            continue;
+        }
+        found = Holder::Former;
+        // A transaction may be about to remove the key.
+        let owner = Resource::Document(id.clone());
+        if !isolation::is_free(shard, &owner) {
+            return Ok(Err(Blocked(owner)));
+        }
+        if let Some(newest) = shard.newest(&id).await? {
+            let (document, _memory) = shard.examine(&newest).await?;
+            if keys_of(shard, definition, Some(&document)).await?.iter().any(|its| its == key) {
+                return isolation::check_visible(shard, &id).await.map(|()| Ok(Holder::Present));
+            }
+        }
+    }
+}
+
 /// Keeps a transaction from seeing two owners of a key that is free now, and was not in its snapshot.
-async fn check_former_owners(
+pub(crate) async fn check_former_owners(
     shard: &Execution<'_>,
     tree: &IndexTree,
     key: &Bytes,
@@ -179,7 +203,7 @@ async fn check_former_owners(
     Ok(())
 }
 
-async fn keys_of(
+pub(crate) async fn keys_of(
     shard: &Execution<'_>,
     definition: &Definition,
     version: Option<&Document>,

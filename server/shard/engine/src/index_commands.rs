@@ -9,7 +9,9 @@ use crate::{
     execution::Execution,
     failure::{Result, disk_full, unavailable},
     index_check::duplicate_key,
+    index_check::{Holder, holder_of},
     isolation,
+    unique::{self, PROBE_BYTES_MAX, PROBE_KEYS_MAX},
 };
 use bytes::Bytes;
 use millpond_bson::{Document, doc, key::Direction};
@@ -19,9 +21,14 @@ use millpond_query::{
 };
 use millpond_shard::{
     ErrorKind, Response,
+    indexes::Definition,
     indexes::{Definitions, IndexCommand, IndexList, IndexStatus, Phase},
 };
-use std::sync::Arc;
+use std::{
+    collections::BTreeMap,
+    mem::{replace, take},
+    sync::Arc,
+};
 
 const INDEX_BUILD_ABORTED: i32 = 276;
 const CANNOT_CONVERT_INDEX_TO_UNIQUE: i32 = 359;
@@ -86,12 +93,6 @@ async fn edit<T>(
         let set = shard.indexes_for_write().await?;
         let mut definitions = set.definitions.clone();
         let output = change(&mut definitions)?;
-        if shard.life.ids.is_some()
-            && definitions.all.iter().any(|it| it.index.refuses_duplicates())
-        {
-            let message = "a collection that is split by _id cannot have a unique index: merge its shards first";
-            return Err(Error::new(Code::CANNOT_CREATE_INDEX, message).into());
-        }
         let record = definitions.encode();
         if record == set.definitions.encode() {
             return Ok(output);
@@ -155,7 +156,7 @@ async fn validate(shard: &Execution<'_>, id: IndexId) -> Result<()> {
     if definition.index.is_unique() {
         // From here on writes add no duplicates, so the search finds all that there are.
         advance(shard, &[id], Phase::Validating).await?;
-        check_unique(shard, id, &definition.index).await?;
+        check_unique(shard, definition, &definition.index).await?;
     }
     Ok(())
 }
@@ -175,25 +176,66 @@ fn aborted() -> ErrorKind {
     Error::new(INDEX_BUILD_ABORTED, "the index was dropped while it was being built").into()
 }
 
-/// Fails if two documents have the same key.
-async fn check_unique(shard: &Execution<'_>, id: IndexId, index: &Arc<Index>) -> Result<()> {
-    let tree = shard.built_tree(id).await?.ok_or_else(aborted)?;
+/// Fails if a document has the same key as another one, of any shard.
+async fn check_unique(
+    shard: &Execution<'_>,
+    definition: &Definition,
+    index: &Arc<Index>,
+) -> Result<()> {
+    let tree = shard.built_tree(definition.id).await?.ok_or_else(aborted)?;
     let storage = shard.replica.storage();
     let time = storage.state().time;
     let (snapshot, _entries) = (storage.pin(time)?, storage.pin_index(tree.incarnation, time)?);
     let (all, at) = (vec![KeyRange::all()], snapshot.time());
     let mut entries = Cursor::new(storage, all, Direction::Ascending, at, ROWS_EXPECTED)
         .in_index(tree.incarnation);
-    let mut last = Bytes::new();
-    while let Some((_, entry)) = entries.next_entry(shard.rt()).await? {
-        if std::mem::replace(&mut last, entry.key.clone()) == entry.key {
-            let version = storage.get(&entry.id, at).await?;
-            let version = version.ok_or_else(|| unavailable("an index entry has no document"))?;
-            let (document, _memory) = shard.examine(&version).await?;
-            return Err(duplicate_key(shard, index, &document, &entry.key).await);
+    let (mut last, mut unprobed, mut bytes) = (Bytes::new(), BTreeMap::new(), 0);
+    let (key, id) = loop {
+        let next = entries.next_entry(shard.rt()).await?;
+        if next.is_none() || unprobed.len() == PROBE_KEYS_MAX || bytes >= PROBE_BYTES_MAX {
+            bytes = 0;
+            if let Some(taken) = taken_elsewhere(shard, definition, take(&mut unprobed)).await? {
+                break taken;
+            }
+        }
+        let Some((_, entry)) = next else { return Ok(()) };
+        if replace(&mut last, entry.key.clone()) == entry.key {
+            break (entry.key, entry.id);
+        } else if shard.life.ids.is_some() {
+            bytes += entry.key.len();
+            unprobed.insert(entry.key, entry.id);
+        }
+    };
+    let version = storage.get(&id, at).await?;
+    let version = version.ok_or_else(|| unavailable("an index entry has no document"))?;
+    let (document, _memory) = shard.examine(&version).await?;
+    Err(duplicate_key(shard, index, &document, &key).await)
+}
+
+/// Returns one of some keys, with that of its document, if both this and another shard have it.
+async fn taken_elsewhere(
+    shard: &Execution<'_>,
+    definition: &Definition,
+    ids: BTreeMap<Bytes, Bytes>,
+) -> Result<Option<(Bytes, Bytes)>> {
+    let tree = shard.built_tree(definition.id).await?.ok_or_else(aborted)?;
+    let mut keys = Vec::from_iter(ids.keys().cloned());
+    while !keys.is_empty() {
+        let (taken, contended) = unique::probe(shard, definition, &keys).await?;
+        keys = contended;
+        for key in taken {
+            // The key may have moved since the snapshot.
+            match holder_of(shard, definition, &tree, &key, &[]).await? {
+                Ok(Holder::Present) => return Ok(ids.get(&key).cloned().map(|id| (key, id))),
+                Ok(Holder::None | Holder::Former) => {}
+                Err(_) => keys.push(key),
+            }
+        }
+        if !keys.is_empty() {
+            unique::give_way(shard).await?;
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 async fn alter(shard: &Execution<'_>, name: &str, options: &Document) -> Result<()> {
@@ -207,7 +249,7 @@ async fn alter(shard: &Execution<'_>, name: &str, options: &Document) -> Result<
             let message = "set 'prepareUnique' on the index before making it unique";
             return Err(Error::new(Code::INVALID_OPTIONS, message).into());
         }
-        check_unique(shard, old.id, &new).await.map_err(|error| match error {
+        check_unique(shard, old, &new).await.map_err(|error| match error {
             ErrorKind::Failed(error) if error.code == Code::DUPLICATE_KEY => {
                 Error::new(CANNOT_CONVERT_INDEX_TO_UNIQUE, error.message).into()
             }

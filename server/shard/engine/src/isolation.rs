@@ -43,7 +43,7 @@ pub(crate) type Scope<'a> = Option<&'a [KeyRange]>;
 pub(crate) struct Blocked(pub(crate) Resource);
 
 /// Waits for the lock of a statement, and until no other transaction holds the resource.
-async fn lock(shard: &Execution<'_>, resource: Resource) -> Result<Guard> {
+pub(crate) async fn lock(shard: &Execution<'_>, resource: Resource) -> Result<Guard> {
     loop {
         let guard = shard.leader.locks().lock(resource.clone()).await;
         if is_free(shard, &resource) {

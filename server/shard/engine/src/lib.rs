@@ -13,8 +13,8 @@
 //! A node has one [`Shards`] for each core, implements [`Host`], and calls [`Shards::execute`].
 //!
 //! Each layer uses only those listed after it:
-//! 1. [`requests`]: [`mod@write`] with [`candidates`], [`index_candidates`], [`index_check`] and
-//!    [`rules`]; [`read`] and [`reduce`], with [`batches`] of each [`row_group`]; [`changes`];
+//! 1. [`requests`]: [`mod@write`] with [`candidates`], [`index_candidates`], [`index_check`],
+//!    [`unique`] and [`rules`]; [`read`] and [`reduce`], also at a [`follower`], with [`batches`] of each [`row_group`]; [`changes`];
 //!    [`index_commands`]; [`close`], [`handover`] and [`order`]; [`commit`] and
 //!    [`local_commit`]; [`merge`] for the changes of other regions. They share [`versions`],
 //!    [`capped`], the [`planner`] and the [`sample`], the [`legs`] and their [`reader`] with
@@ -37,6 +37,7 @@ mod cursor;
 pub mod directory;
 mod execution;
 mod failure;
+mod follower;
 mod handover;
 mod index_candidates;
 mod index_check;
@@ -67,6 +68,7 @@ mod sample;
 mod shards;
 mod storage;
 mod time_travel;
+mod unique;
 mod versions;
 mod workspace;
 mod write;

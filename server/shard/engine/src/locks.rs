@@ -28,6 +28,8 @@ pub(crate) enum Resource {
     Document(Bytes),
     /// A key of a unique index.
     Key(IndexId, Bytes),
+    /// The same while writes ask other shards for it. It is only [marked](Locks::mark).
+    Claim(IndexId, Bytes),
 }
 
 impl Resource {
@@ -56,15 +58,25 @@ pub(crate) struct Guard {
 impl Locks {
     /// Waits for the lock of a resource.
     pub(crate) async fn lock(&self, resource: Resource) -> Guard {
-        let mutex = {
-            let mut used = self.used.borrow_mut();
-            let (mutex, guards) = used.entry(resource.clone()).or_default();
-            *guards += 1;
-            Arc::clone(mutex)
-        };
-        let mut guard = Guard { locks: self.clone(), resource, held: None };
+        let (mut guard, mutex) = self.request(resource);
         guard.held = Some(mutex.lock_owned().await);
         guard
+    }
+
+    /// Makes a resource count as [used](Self::is_used), and excludes nothing.
+    pub(crate) fn mark(&self, resource: Resource) -> Guard {
+        self.request(resource).0
+    }
+
+    pub(crate) fn is_used(&self, resource: &Resource) -> bool {
+        self.used.borrow().contains_key(resource)
+    }
+
+    fn request(&self, resource: Resource) -> (Guard, Arc<Mutex<()>>) {
+        let mut used = self.used.borrow_mut();
+        let (mutex, guards) = used.entry(resource.clone()).or_default();
+        *guards += 1;
+        (Guard { locks: self.clone(), resource, held: None }, Arc::clone(mutex))
     }
 }
 

@@ -9,6 +9,7 @@ use crate::{
     execution::{Execution, Host, Stage},
     failure::{Result, of_log, of_partition, unavailable},
     isolation, read,
+    shards::Shards,
 };
 use millpond_batch::{DecompressLimits, records};
 use millpond_log::ReadLimits;
@@ -19,6 +20,7 @@ use millpond_shard::{
     order::Run,
     record::Change,
 };
+use millpond_store::Time;
 use std::time::Duration;
 
 /// Size of the records after which a response ends.
@@ -26,8 +28,9 @@ const BYTES_MAX: usize = 1 << 20;
 /// How long a current read waits for the changes of transactions that may be acknowledged.
 const RESOLVED_WAIT: Duration = Duration::from_secs(1);
 
-/// Returns stored batches. It needs no store, and works in every stage of a shard's life.
+/// Returns stored batches. It works in every stage of a shard's life.
 pub(crate) async fn read_log(
+    shards: &Shards,
     host: &dyn Host,
     group: GroupId,
     request: ReadLog,
@@ -41,8 +44,21 @@ pub(crate) async fn read_log(
     }
     let limits = ReadLimits { bytes_max: (request.bytes_max as usize).clamp(1, BYTES_MAX), end };
     let read = partition.log.read(group, from, limits).await.map_err(of_log)?;
-    let has_more = read.next < committed;
-    Ok(Response::Log(LogPage { batches: read.batches, next: read.next, has_more }))
+    let (has_more, mut replaced) = (read.next < committed, Vec::new());
+    if from < request.copies_end {
+        let shard = shards.begin(host, group).await?;
+        for batch in &read.batches {
+            for record in records(batch, DecompressLimits::default()).map_err(unavailable)? {
+                let record = record.map_err(unavailable)?;
+                let (offset, key) = (Offset(record.offset), record.key.unwrap_or_default());
+                let version = shard.replica.storage().get(&key, Time::LATEST).await?;
+                let is_replaced = version.is_none_or(|version| version.offset != offset);
+                replaced.extend((is_replaced && offset < request.copies_end).then_some(offset));
+                shard.rt().yield_if_needed().await;
+            }
+        }
+    }
+    Ok(Response::Log(LogPage { batches: read.batches, next: read.next, has_more, replaced }))
 }
 
 /// Lists the next changes. It passes over those that log compaction has removed, as a fetch does.

@@ -79,6 +79,9 @@ pub(crate) async fn scan(
     let scope = (scan.index.is_none() && scan.order == Order::Keys).then_some(&scan.ranges[..]);
     let (time, storage) = (read_time(shard, scan.concern, scope).await?, shard.replica.storage());
     let _snapshot = storage.try_pin(time)?;
+    if let Some([only, ..]) = scope.filter(|_| shard.life.is_by_id && scan.resume_after.is_none()) {
+        shard.partition.usage.note_key(&only.start);
+    }
     if scan.order != Order::Keys {
         let _snapshot = storage.pin(time)?;
         return Box::pin(capped::scan(shard, &scan, stages, time)).await;
@@ -178,6 +181,10 @@ async fn read_time(
     shard.resources.count(|counters| counters.reads += 1);
     let applied = || shard.replica.storage().state().time;
     match concern {
+        ReadConcern::Committed | ReadConcern::After(_) if let Some(time) = shard.follower_time => {
+            shard.resources.count(|counters| counters.follower_reads += 1);
+            return Ok(time);
+        }
         ReadConcern::Committed => {}
         ReadConcern::After(time) if time <= applied() => {}
         // A later time is that of another shard, or of a newer leader.

@@ -1,7 +1,7 @@
 //! A shard while it is in use. An idle shard has no [`Replica`]: all of its state is in the store.
 
 use crate::{failure::Result, indexes::Indexes, leader::Leader, past::Pasts, storage::Storage};
-use millpond_runtime::{Offset, Term};
+use millpond_runtime::{Nanos, Offset, Term};
 use millpond_shard::ErrorKind;
 use std::{
     cell::{Cell, RefCell},
@@ -25,6 +25,8 @@ pub(crate) struct Replica {
     /// Whether a change stream has read the shard since it was last idle.
     is_watched: Cell<bool>,
     pasts: RefCell<Pasts>,
+    /// At a follower: the last time at which it is known to have had all that was committed.
+    pub(crate) current_at: Cell<Option<Nanos>>,
 }
 
 impl Replica {
@@ -38,6 +40,7 @@ impl Replica {
             unused_ticks: Cell::new(0),
             is_watched: Cell::new(false),
             pasts: RefCell::default(),
+            current_at: Cell::new(None),
         }
     }
 

@@ -4,16 +4,20 @@ use crate::{
     changes, close, commit,
     execution::{Execution, Host},
     failure::{of_partition, unavailable},
-    handover, index_commands, isolation,
+    follower, handover, index_commands, isolation,
     local_commit::LocalCommit,
     order, read, reduce,
     shards::Shards,
+    unique,
     write::Writer,
 };
 use futures_lite::future::or;
 use millpond_batch::Header;
 use millpond_log::{DiskUse, LogError};
-use millpond_partition::{CAPACITY_WAIT, NodeError};
+use millpond_partition::{
+    CAPACITY_WAIT, NodeError,
+    usage::{EXAMINED_NS, REQUEST_NS},
+};
 use millpond_runtime::{GroupId, LocalBoxFuture, Rt};
 use millpond_shard::{
     CommitTime, Error, ErrorKind, Operation, Request, Response, ShardId, TransactionId,
@@ -45,7 +49,7 @@ impl Shards {
         host: &'a dyn Host,
         group: GroupId,
     ) -> LocalBoxFuture<'a, Result<Execution<'a>, ErrorKind>> {
-        Box::pin(begin(self, host, group, None))
+        Box::pin(begin(self, host, group, (None, None)))
     }
 
     /// Waits until the changes that a shard has staged are applied, and the transactions that it
@@ -94,7 +98,8 @@ async fn execute(
         }
         Operation::StableOffset => return Ok(or(stable_offset(host, group), expire(timer)).await?),
         Operation::ReadLog(read) => {
-            return Ok(or(Box::pin(order::read_log(host, group, *read)), expire(timer)).await?);
+            let read = Box::pin(order::read_log(shards, host, group, *read));
+            return Ok(or(read, expire(timer)).await?);
         }
         Operation::Transaction(id, Command::CommitLocally(after, manifest)) => {
             let commit = Box::pin(commit_locally(shards, host, *id, *after, manifest));
@@ -103,7 +108,14 @@ async fn execute(
         _ => {}
     }
     let shard = or(admit(shards, host, group, &request), expire(&mut timer)).await?;
+    let is_scattered = match &request.operation {
+        Operation::Scan(scan) => scan.index.is_some(),
+        other => matches!(other, Operation::Plan(_) | Operation::ProbeKeys(_)),
+    };
     let response = match request.operation {
+        Operation::ProbeKeys(probe) => {
+            Ok(or(Box::pin(unique::respond(&shard, *probe)), expire(timer)).await?)
+        }
         Operation::Publish(_) | Operation::StableOffset | Operation::ReadLog(_) => {
             unreachable!("they need no store")
         }
@@ -154,6 +166,15 @@ async fn execute(
             result.map_err(|kind| Error { kind, maybe_applied: writer.maybe_applied() })
         }
     };
+    let examined = match &response {
+        Ok(Response::Scanned(page)) => page.examined.max(page.keys),
+        Ok(Response::Written(written)) => written.examined.as_ref().map_or(0, |it| it.documents),
+        _ => 0,
+    };
+    shard.partition.usage.add(examined * EXAMINED_NS + if is_scattered { 0 } else { REQUEST_NS });
+    if is_scattered {
+        shard.partition.usage.add_scattered(REQUEST_NS);
+    }
     // A read that has missed its transaction's own changes must not be returned.
     response.and_then(|response| Ok(isolation::check_joined(&shard).map(|()| response)?))
 }
@@ -167,7 +188,8 @@ async fn admit<'a>(
 ) -> Result<Execution<'a>, ErrorKind> {
     let mut waited = Duration::ZERO;
     loop {
-        let shard = begin(shards, host, group, request.membership).await?;
+        let shard =
+            begin(shards, host, group, (request.membership, follower::Read::of(request))).await?;
         match handover::admit(&shard, request) {
             Err(ErrorKind::Closed(_) | ErrorKind::Unavailable(_)) if waited < DECISION_WAIT => {}
             admitted => return admitted.map(|()| shard),
@@ -183,13 +205,12 @@ async fn begin<'a>(
     shards: &'a Shards,
     host: &'a dyn Host,
     group: GroupId,
-    membership: Option<Membership>,
+    sender: (Option<Membership>, Option<follower::Read>),
 ) -> Result<Execution<'a>, ErrorKind> {
     let found = shards.directory(group).zip(host.partition(group));
     let (directory, partition) = found.ok_or(ErrorKind::UnknownShard)?;
     let (evaluator, resources) = (host.evaluator(), shards.resources());
-    let shard =
-        Execution::begin(host, evaluator, resources, directory, partition, membership).await?;
+    let shard = Execution::begin(host, evaluator, resources, directory, partition, sender).await?;
     if !shard.is_restored() {
         Box::pin(commit::restore(&shard)).await?;
     }
@@ -206,7 +227,9 @@ async fn commit_locally(
 ) -> Result<Status, ErrorKind> {
     let mut shards = Vec::new();
     for group in participants {
-        let Ok(shard) = begin(all, host, *group, None).await else { return Ok(Status::Declined) };
+        let Ok(shard) = begin(all, host, *group, (None, None)).await else {
+            return Ok(Status::Declined);
+        };
         shards.push(shard);
     }
     let with_partition = |events| {

@@ -132,6 +132,11 @@ impl Storage {
         self.authors.borrow().clone()
     }
 
+    /// The state of a stored incarnation.
+    pub(crate) fn state_of(progress: &Progress) -> Option<State> {
+        decode_progress(progress.state.clone()).ok().map(|(state, ..)| state)
+    }
+
     /// Whether the shard of a stored incarnation has prepared transactions.
     pub(crate) fn has_backlog(progress: &Progress) -> bool {
         decode_progress(progress.state.clone()).is_ok_and(|(.., backlog)| backlog.count > 0)

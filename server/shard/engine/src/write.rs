@@ -22,7 +22,7 @@ use crate::{
     locks::Resource,
     planner::Planner,
     rules::Enforcer,
-    versions,
+    unique, versions,
 };
 use bytes::Bytes;
 use millpond_batch::HEADER_BYTES;
@@ -153,7 +153,11 @@ impl<'a> Writer<'a> {
         let (shard, write, leader) = (self.shard, self.write, &self.shard.leader);
         let _session;
         if let Some(transaction) = &write.retry_id {
-            _session = leader.locks().lock(Resource::Session(transaction.session)).await;
+            _session = isolation::lock(shard, Resource::Session(transaction.session)).await?;
+            if let Some(Membership { id, .. }) = shard.membership.get() {
+                // A retry must not read the history before this attempt has ended.
+                leader.workspaces(|all| all.grant(id, Resource::Session(transaction.session)));
+            }
             if let Some(end) = leader.pending(|p| p.session_end(&transaction.session))? {
                 leader.wait_applied(end).await?;
             }
@@ -174,6 +178,10 @@ impl<'a> Writer<'a> {
         context.set_keep_empty_timestamps(write.keep_empty_timestamps);
         let mut outcomes = Outcomes::default();
         self.charge(context.reserved_bytes())?;
+        if shard.life.ids.is_some() && write.statements.len() > 1 {
+            let inserted = write.statements.iter().filter_map(Statement::inserted);
+            Box::pin(unique::claim_ahead(shard, &Vec::from_iter(inserted))).await?;
+        }
         for (index, statement) in write.statements.iter().enumerate() {
             self.statement = write.id_at(index);
             shard.rt().yield_if_needed().await;
@@ -191,6 +199,7 @@ impl<'a> Writer<'a> {
                 break;
             }
         }
+        shard.claims.release();
         let seen = leader.pending(|pending| pending.state())?;
         Ok((outcomes.finish(), State { time: seen.time.max(shard.life.born), ..seen }))
     }
@@ -570,15 +579,19 @@ impl<'a> Writer<'a> {
             return Err(Error::new(Code::BSON_OBJECT_TOO_LARGE, message).into());
         }
         shard.directory.note_written(&change);
-        if shard.membership.get().is_some() {
-            self.has_buffered = true;
-            return isolation::buffer(shard, change, replaced, index_keys);
-        }
+        shard.partition.usage.add_written(shard.life.is_by_id.then_some(&change.key[..]));
         change.origin = self.write.retry_id.map(|transaction| Origin {
             transaction,
             statement: self.statement,
             is_first: self.history.is_empty() && self.first_staged.is_none(),
         });
+        if shard.membership.get().is_some() {
+            if let Some(origin) = &mut change.origin {
+                origin.is_first &= shard.workspace(|own| own.intents().len() == 0)?;
+            }
+            self.has_buffered = true;
+            return isolation::buffer(shard, change, replaced, index_keys);
+        }
         let now = shard.now();
         let offset = shard.leader.pending(|pending| {
             let offset = pending.stage(change, replaced, now, Some(memory));

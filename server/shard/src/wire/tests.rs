@@ -126,6 +126,7 @@ fn requests_round_trip() {
             cluster_time: CommitTime(6),
             membership: None,
             knows_seal: true,
+            stale_ms_max: None,
         });
     }
 }

@@ -5,8 +5,18 @@
 pub struct DocumentSnapshot {
     /// Write requests executed as leader.
     pub writes: u64,
-    /// Read requests executed as leader; each page of a scan counts.
+    /// Read requests executed; each page of a scan counts.
     pub reads: u64,
+    /// Those of them that were executed as a follower.
+    pub follower_reads: u64,
+    /// Handovers that this core has committed.
+    pub handovers: u64,
+    /// Handovers that it has undone.
+    pub handovers_undone: u64,
+    /// Steps that the balancer has begun.
+    pub balancer_steps: u64,
+    /// Problems that the balancer could not solve in its last round.
+    pub balancer_refusals: u64,
     /// Documents that reads and writes have examined.
     pub examined: u64,
     /// Documents that scans have copied out of the store's pages.

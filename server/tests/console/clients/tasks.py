@@ -248,6 +248,18 @@ def backup_is_shown_and_restored(ui, directory):
     ui.sees("has passed")
 
 
+def shards_are_split_and_the_balancer_is_paused(ui):
+    SHOP.wide.insert_many({"_id": n} for n in range(10))
+    ui.open("collections/shop.wide/shards")
+    ui.click("Split shard 0")
+    ui.sees("sealed")
+    assert [it["count"] for it in SHOP.client.admin.command("listChunks", "shop.wide")["chunks"]] == [5, 5, 10]
+    ui.open("balancer")
+    ui.click("Pause")
+    ui.sees("paused")
+    assert SHOP.client.admin.command("balancerStatus")["mode"] == "off"
+
+
 def everything():
     with chromium() as browser, console(browser) as ui, TemporaryDirectory() as directory:
         topics_are_created_changed_and_deleted(ui)
@@ -258,6 +270,7 @@ def everything():
         projections_are_built_and_swapped(ui)
         dropped_collection_comes_back(ui)
         backup_is_shown_and_restored(ui, directory)
+        shards_are_split_and_the_balancer_is_paused(ui)
         keyboard_reaches_the_pages(ui)
 
 

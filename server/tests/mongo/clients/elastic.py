@@ -3,18 +3,22 @@
 import json
 import os
 import random
+import re
+import shlex
 import sys
 import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timezone
+from pathlib import Path
+from urllib.request import urlopen
 
 import pymongo
-from bson import MaxKey, MinKey, ObjectId, json_util
+from bson import Int64, MaxKey, MinKey, ObjectId, json_util
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 from nodes import NODES, TEST, cli
-from pymongo import ReturnDocument
+from pymongo import ReadPreference, ReturnDocument
 from pymongo.errors import AutoReconnect, PyMongoError
 from support import fails
 from waiting import until
@@ -115,23 +119,133 @@ def commands():
         at = consumer.offsets_for_times([TopicPartition("shop.split", 0, record.timestamp()[1])], 30)
         assert at[0].offset == next(it for it in records if it.timestamp() >= record.timestamp()).offset()
 
-    with fails(67):
-        split.create_index("other", unique=True)
     CLIENT.shop.split.rename("renamed")
     ADMIN.command("mergeChunks", "shop.renamed", bounds=[{"_id": MinKey()}, {"_id": MaxKey()}])
     assert by_id(CLIENT.shop.renamed) == by_id(whole) and len(serving(CLIENT.shop.renamed)) == 1
     assert table(consumed("shop.renamed")) == by_id(whole)
 
-    CLIENT.shop.renamed.create_index([("k", 1), ("_id", 1)], unique=True)
     CLIENT.shop.create_collection("capped", capped=True, size=4096)
-    for name in "shop.renamed", "shop.capped":
-        with fails(20):
-            ADMIN.command("split", name, middle={"_id": 100})
-    assert "unique" in ADMIN.command("listChunks", "shop.renamed")["handovers"][-1]["failure"]
+    with fails(20):
+        ADMIN.command("split", "shop.capped", middle={"_id": 100})
     partitions = NODES[0].partitions()
     CLIENT.shop.renamed.drop()
     cli("collection", "purge", "shop.renamed", "--yes", "--force")
     assert NODES[0].partitions() == partitions - 8
+
+
+def total(metric):
+    pages = (urlopen(f"http://{it}/metrics").read().decode() for it in os.environ["HTTP"].split(","))
+    lines = (line for page in pages for line in page.splitlines())
+    return sum(float(line.split()[-1]) for line in lines if line.startswith(f"millpond_{metric}_total"))
+
+
+def features():
+    for check in unique_indexes, ordered_inserts, shard_keys, followers, guide, balancer:
+        check()
+
+
+def unique_indexes():
+    users = CLIENT.site.users
+    users.insert_many({"_id": n, "mail": f"{n}@x", "nick": n % 999} for n in range(1000))
+    users.create_index("mail", unique=True)
+    for middle in 300, 600:
+        ADMIN.command("split", "site.users", middle={"_id": middle})
+    with fails(11000):
+        users.create_index("nick", unique=True)
+    assert set(users.index_information()) == {"_id_", "mail_1"}
+    users.delete_one({"_id": 999})
+    users.create_index("nick", unique=True, sparse=True)
+    with fails(11000):
+        users.update_one({"_id": 1}, {"$set": {"nick": 700}})
+    batch = [{"_id": 2000 + n, "mail": mail} for n, mail in enumerate(["a", "5@x", "b", "a"])]
+    errors = CLIENT.site.command("insert", "users", documents=batch, ordered=False)["writeErrors"]
+    assert [(it["index"], it["keyValue"]) for it in errors] == [(1, {"mail": "5@x"}), (3, {"mail": "a"})]
+    with CLIENT.start_session() as tx, tx.start_transaction():
+        users.update_one({"_id": 2}, {"$set": {"mail": "free"}}, session=tx)
+        users.update_one({"_id": 800}, {"$set": {"mail": "2@x"}}, session=tx)
+
+    def compete(id):
+        taken = 0
+        for round in range(50):
+            taken += CLIENT.site.command("insert", "users", documents=[{"_id": id + round + 0.5, "mail": round}])["n"]
+        return taken
+
+    with ThreadPoolExecutor(3) as pool:
+        assert sum(pool.map(compete, (0, 300, 600))) == 50
+    ADMIN.command("mergeChunks", "site.users", bounds=[{"_id": MinKey()}, {"_id": MaxKey()}])
+    assert len(users.distinct("mail")) == users.count_documents({}) == 1051
+
+
+def ordered_inserts():
+    ADMIN.command("shardCollection", "site.visits", key={"_id": "hashed"}, numInitialChunks=8)
+    visits = CLIENT.site.visits
+    with visits.watch() as stream:
+        visits.insert_many({"_id": n} for n in range(1000))
+        events = [next(stream) for _ in range(1000)]
+    assert [it["documentKey"]["_id"] for it in events] == list(range(1000)) and "lsid" not in events[0]
+    assert len({it["clusterTime"] for it in events}) == 1, "they were not committed at once"
+    batch = [{"_id": n} for n in [*range(1000, 1020), 7, 2000]]
+    with CLIENT.start_session() as session:
+        for number, documents in (1, batch[:15]), (1, batch[:15]), (2, batch[15:]):
+            reply = CLIENT.site.command("insert", "visits", documents=documents, txnNumber=Int64(number), session=session)
+            assert reply["n"] == (15 if number == 1 else 5), reply
+    assert visits.count_documents({}) == 1020
+
+
+def shard_keys():
+    sales = CLIENT.site.sales
+    sales.insert_many({"_id": n, "shop": n % 20, "day": n // 20, "item": f"i{n % 7}"} for n in range(1000))
+    all, stream = by_id(sales), sales.watch()
+    before = CLIENT.site.command("find", "sales", readConcern={"level": "snapshot"}, limit=1)["cursor"]["atClusterTime"]
+    keys = {"shop": 1, "day": 1}, {"item": "hashed"}, {"_id": 1}
+    for command, key in zip(["shardCollection", "reshardCollection", "reshardCollection"], keys):
+        ADMIN.command(command, "site.sales", key=key, numInitialChunks=4)
+        assert by_id(sales) == all and len(serving(sales)) == 4
+        assert CLIENT.config.collections.find_one({"_id": "site.sales"})["key"] == key
+        for filter, count in ({"shop": 5}, 50), ({"shop": {"$gt": 4, "$lte": 10}}, 300), ({"item": "i0"}, 143):
+            assert sales.count_documents(filter) == count
+        assert sales.update_one({"_id": 77}, {"$inc": {"n": 1}}).modified_count == 1
+        assert next(stream)["documentKey"]["_id"] == 77
+        all = by_id(sales)
+        past = {"level": "snapshot", "atClusterTime": before}
+        old = CLIENT.site.command("find", "sales", filter={"_id": 77}, readConcern=past)["cursor"]["firstBatch"]
+        assert old == [{"_id": 77, "shop": 17, "day": 3, "item": "i0"}]
+    assert len(consumed("site.sales")) == 1003
+    sales.insert_one({"shop": [1]})
+    with fails(61):
+        ADMIN.command("reshardCollection", "site.sales", key={"shop": 1})
+
+
+def followers():
+    before = total("follower_reads")
+    for mode in ReadPreference.SECONDARY, ReadPreference.NEAREST:
+        notes = CLIENT.site.get_collection("notes", read_preference=mode)
+        with CLIENT.start_session(causal_consistency=True) as session:
+            for n in range(50):
+                notes.replace_one({"_id": 1}, {"n": n}, upsert=True, session=session)
+                assert notes.find_one(session=session)["n"] == n
+    until(lambda: total("follower_reads") - before >= 25)
+
+
+def guide():
+    orders, text = CLIENT.shop.orders, (Path(__file__).parents[4] / "docs/grow-and-shrink.md").read_text()
+    orders.insert_many({"_id": n} for n in range(1000))
+    for line in "".join(re.findall(r"```sh\n(.*?)```", text, re.DOTALL)).splitlines():
+        cli(*shlex.split(line)[1:])
+    assert [(it["number"], it["count"]) for it in serving(orders)] == [(3, 1000)]
+    assert ADMIN.command("balancerStatus")["splitBytes"] == 2 << 30
+
+
+def balancer():
+    assert "paused" in cli("cluster", "balance", "pause")
+    cli("cluster", "balance", "set", "--split-size", "1GiB", "--copy-rate", "10MiB", "--busy", "60")
+    status = json.loads(cli("cluster", "balance", "plan", "--json"))
+    assert [status[it] for it in ("mode", "splitBytes", "copyBytesPerSecond", "busyPercent")] == ["off", 1 << 30, 10 << 20, 60]
+    ADMIN.command("addShardToZone", "node2", zone="east")
+    ADMIN.command("updateZoneKeyRange", "site.users", min={"_id": 500}, max={"_id": MaxKey()}, zone="east")
+    ADMIN.command("split", "site.users", middle={"_id": 500})
+    assert [(it.get("zone"), it["replicas"][0]) for it in serving(CLIENT.site.users)][1] == ("east", 2)
+    assert [it["tags"] for it in ADMIN.command("listShards")["shards"]] == [[], ["east"], []]
 
 
 def kills():

@@ -29,7 +29,7 @@ def one_node(cluster, adapter):
 
 
 def three_nodes(cluster, adapter, concurrent):
-    options = [*MAJORITY, "readPreference=secondaryPreferred", "heartbeatFrequencyMS=1000"]
+    options = [*MAJORITY, "readPreference=primaryPreferred", "heartbeatFrequencyMS=1000"]
     with Driver(adapter, cluster.uri(*options)) as driver:
         scenario.run(driver)
         load = failover.Load(driver, concurrent)

@@ -52,6 +52,7 @@ fn deposed_leader_serves_only_reads_that_may_be_stale() {
                 cluster_time,
                 membership: None,
                 knows_seal: false,
+                stale_ms_max: None,
             };
             sender.send(core.execute_on_shard(group, request).await.is_ok()).unwrap();
         });

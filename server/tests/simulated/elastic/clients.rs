@@ -1,17 +1,20 @@
 //! The writers, the reader and the operator. Each request runs on a random core of any node.
 
-use super::history::{ACCOUNTS, History, State, Verdict, account, field};
+use super::{
+    Layout,
+    history::{ACCOUNTS, History, State, Verdict, account, field},
+};
 use crate::{
     history::History as Marks,
     nodes::{Nodes, RunningCores},
 };
-use millpond_bson::{Document, doc};
+use millpond_bson::{Document, array, doc};
 use millpond_elastic::{Elastic, Selector};
 use millpond_metadata::catalog::Namespace;
 use millpond_node::Core;
 use millpond_query::{Code, pipeline::Find};
 use millpond_router::{
-    Batch, Caller, CursorOptions, DocumentError, Documents, ReadOptions, Result,
+    Batch, Caller, CursorOptions, DocumentError, Documents, ReadOptions, ReadPreference, Result,
 };
 use millpond_runtime::{Rt, Runtime, SchedulingClass, rt::timeout};
 use millpond_shard::{Action, CommitTime, Image, Modify, Outcome, ReadConcern, Statement, Write};
@@ -35,13 +38,13 @@ pub(super) struct Workload {
     pub(super) history: RefCell<History>,
     /// The handovers that were reported as complete.
     pub(super) handovers: Cell<u64>,
-    pub(super) is_hashed: bool,
+    pub(super) layout: Layout,
 }
 
 impl Workload {
-    pub(super) fn new(nodes: &Nodes, is_hashed: bool) -> Self {
+    pub(super) fn new(nodes: &Nodes, layout: Layout) -> Self {
         let (cores, marks) = (Rc::clone(&nodes.cores), Rc::clone(&nodes.history));
-        Self { cores, marks, history: RefCell::default(), handovers: Cell::new(0), is_hashed }
+        Self { cores, marks, history: RefCell::default(), handovers: Cell::new(0), layout }
     }
 }
 
@@ -118,11 +121,12 @@ pub(super) struct Client {
     number: usize,
     /// The latest time that it has seen.
     time: Cell<CommitTime>,
+    read_preference: Cell<Option<ReadPreference>>,
 }
 
 impl Client {
     pub(super) fn new(rt: Runtime, workload: Rc<Workload>, number: usize) -> Self {
-        Self { rt, workload, number, time: Cell::default() }
+        Self { rt, workload, number, time: Cell::default(), read_preference: Cell::default() }
     }
 
     pub(super) fn below(&self, n: usize) -> usize {
@@ -154,8 +158,10 @@ impl Client {
             return Err(DocumentError::Unavailable { why: "no node".into(), maybe_applied: false });
         }
         let (_, core) = cores.swap_remove(self.below(cores.len()));
+        let read_preference = self.read_preference.get();
         core.rt.clone().spawn("request", SchedulingClass::Serve, async move {
-            let caller = Caller { deadline: Some(core.rt.mono() + ATTEMPT_NS), ..caller };
+            let caller =
+                Caller { deadline: Some(core.rt.mono() + ATTEMPT_NS), read_preference, ..caller };
             core.observe_cluster_time(time);
             let _ = sender.send(Box::pin(request(&core, &caller)).await);
         });
@@ -189,8 +195,10 @@ impl Client {
         let mut inserted = Vec::new();
         while !self.workload.marks.stopping.get() {
             let id = self.workload.marks.value() + 1;
-            match self.below(8) {
+            match self.below(11) {
                 0 => self.update_many(id).await,
+                8 | 9 if self.workload.layout == Layout::ById => self.take_seat(id).await,
+                10 => self.insert_in_order(id).await,
                 1 | 2 => self.transfer(id).await,
                 _ => self.write_retryably(id, &mut inserted).await,
             }
@@ -219,7 +227,7 @@ impl Client {
                 };
                 Modify::new(filter, Action::Delete).into()
             }
-            3 if !self.workload.is_hashed => {
+            3 if self.workload.layout == Layout::ById => {
                 let update = doc! {"$inc": {"n": 1}, "$set": {"by": id as i64}, "$setOnInsert": {"_id": own.0}};
                 let (update, array_filters) = (update.into(), Vec::new());
                 let action =
@@ -227,8 +235,10 @@ impl Client {
                 Modify::new(doc! {"k": own.1}, action).into()
             }
             _ => {
-                let (filter, upsert) =
-                    (by_key[self.below(2)].clone(), !self.workload.is_hashed && self.below(2) == 0);
+                let (filter, upsert) = (
+                    by_key[self.below(2)].clone(),
+                    self.workload.layout == Layout::ById && self.below(2) == 0,
+                );
                 Modify { returns: Some(Image::After), ..touch(filter, id, upsert) }.into()
             }
         }
@@ -252,6 +262,18 @@ impl Client {
             changes,
             outcomes.iter().flat_map(|it| &it.document),
         );
+        if let Some(written) = outcomes.iter().find_map(|it| it.document.as_ref()) {
+            self.prefer_followers(true);
+            let read = self
+                .read_account(
+                    field(written, "k") as usize,
+                    field(written, "n"),
+                    ReadConcern::After(self.time.get()),
+                )
+                .await;
+            assert!(!matches!(read, Err(DocumentError::Failed(_))), "{read:?}");
+            self.prefer_followers(false);
+        }
         if self.below(4) == 0 {
             let before = self.workload.handovers.get();
             self.pause(400).await;
@@ -260,6 +282,68 @@ impl Client {
                 self.mark("retries across a handover");
             }
         }
+    }
+
+    fn prefer_followers(&self, prefers: bool) {
+        let preference = ReadPreference { accepts_leader: false, stale_ms_max: 90_000 };
+        self.read_preference.set(prefers.then_some(preference));
+    }
+
+    /// Returns a new document whose `_id` follows that of an account.
+    fn beside(k: usize, id: u64) -> Document {
+        doc! {"_id": account(k) + id as i64, "k": -(id as i64 * 100 + k as i64), "n": 1, "by": id as i64}
+    }
+
+    /// Inserts documents that take turns between the shards.
+    async fn insert_in_order(&self, id: u64) {
+        let insert = |step: usize| Statement::Insert(Self::beside(step * 7 % ACCOUNTS, id));
+        let (statements, retry_id) =
+            ((0..12).map(insert).collect(), self.caller().transaction_id(id));
+        let write = Write { statements, ordered: true, retry_id, ..Write::default() };
+        for _ in 0..1 + self.below(2) {
+            assert!(
+                self.send_until_acknowledged(&write).await.iter().map(|it| it.count).eq([1; 12])
+            );
+        }
+        self.workload.history.borrow_mut().acknowledge(id, 12, [].into_iter());
+        self.mark("ordered inserts");
+    }
+
+    /// Competes for the only key of a unique index, at a random shard, and then frees that.
+    async fn take_seat(&self, id: u64) {
+        let mut document = millpond_bson::DocumentBuilder::new();
+        document.append_all(&Self::beside(self.below(ACCOUNTS), id)).append("seat", 1);
+        let (document, in_transaction) = (document.finish(), self.below(2) == 0);
+        // All writers try at the same moment.
+        self.rt.sleep(millpond_runtime::rt::to_next(&self.rt, Duration::from_millis(100))).await;
+        let written = self.call(async move |core, outside| {
+            let (transactions, name) =
+                (core.documents(outside).transactions(), outside.transaction_id(id).unwrap());
+            let step = in_transaction
+                .then(|| transactions.start_transaction(name, ReadConcern::Committed))
+                .transpose()?;
+            let caller = step.as_ref().map_or_else(|| outside.clone(), |step| step.caller(outside));
+            let write = Write { statements: vec![Statement::Insert(document)], ..Write::default() };
+            let mut written =
+                core.documents(&caller).writes().write(&namespace(), write, false).await?;
+            written.outcomes.remove(0).error.map_or(Ok(()), |error| Err(*error))?;
+            let Some(step) = step else { return Ok(written.time) };
+            transactions.commit_transaction(name, step.succeed()).await
+        });
+        let verdict = match written.await {
+            Ok(_) => Verdict::Changed(1),
+            Err(DocumentError::Failed(error)) => {
+                if error.code == Code::DUPLICATE_KEY {
+                    self.mark("duplicate keys");
+                }
+                Verdict::Changed(0)
+            }
+            Err(_) => Verdict::AllOrNone(1),
+        };
+        self.workload.history.borrow_mut().verdicts.insert(id, verdict);
+        self.pause(40).await;
+        let statements = vec![Modify::new(doc! {"seat": 1}, Action::Delete).into()];
+        let _ = self.send(Write { statements, ..Write::default() }).await;
     }
 
     async fn update_many(&self, id: u64) {
@@ -336,7 +420,9 @@ impl Client {
 
     pub(super) async fn read(self) {
         while !self.workload.marks.stopping.get() {
-            let read = match self.below(3) {
+            self.prefer_followers(self.below(2) == 0);
+            let read = match self.below(4) {
+                3 => self.aggregate().await,
                 0 => self.read_one().await,
                 1 => self.read_snapshot().await,
                 _ => self.read_slowly().await,
@@ -352,6 +438,11 @@ impl Client {
     async fn read_one(&self) -> Result<()> {
         let k = self.below(ACCOUNTS);
         let known = self.workload.history.borrow().acknowledged[k];
+        self.read_account(k, known, ReadConcern::Linearizable).await
+    }
+
+    /// Checks that a read finds at least the version `known` of an account.
+    async fn read_account(&self, k: usize, known: i64, concern: ReadConcern) -> Result<()> {
         let filter = if self.below(2) == 0 {
             doc! {"_id": account(k)}
         } else {
@@ -359,13 +450,34 @@ impl Client {
         };
         let found = self.call(async move |core, caller| {
             let find = Find { filter, ..Find::default() };
-            Ok(open(core.documents(caller), &find, ReadConcern::Linearizable, 9).await?.documents)
+            Ok(open(core.documents(caller), &find, concern, 9).await?.documents)
         });
         let found = found.await?;
         assert!(
             matches!(&found[..], [it] if field(it, "n") >= known),
             "{found:?} is before {known}"
         );
+        Ok(())
+    }
+
+    /// Runs a pipeline of which the shards execute a part. They may change after it was planned.
+    async fn aggregate(&self) -> Result<()> {
+        let (accounts, filter) = (ACCOUNTS as i64, doc! {"$match": {"k": {"$gte": 0}}});
+        let sum = doc! {"$group": {"_id": 0, "k": {"$sum": "$k"}}};
+        let (stages, expected) = match self.below(4) {
+            0 => (array![filter, {"$count": "k"}], accounts),
+            1 => (array![filter, sum], accounts * (accounts - 1) / 2),
+            2 => (array![{"$sort": {"k": -1}}, {"$skip": 2}, {"$limit": 1}], accounts - 3),
+            _ => (array![filter, {"$sort": {"_id": -1}}, {"$limit": 2}, sum], 2 * accounts - 3),
+        };
+        let found = self.call(async move |core, caller| {
+            let (queries, options) = (core.documents(caller).queries(), ReadOptions::default());
+            let query =
+                queries.aggregate("shop", Some(&namespace()), stages.view(), &options).await?;
+            core.rt.sleep(Duration::from_millis(core.rt.rand() % 50)).await;
+            Ok(queries.open(query, CursorOptions::default()).await?.documents)
+        });
+        assert_eq!(Vec::from_iter(found.await?.iter().map(|it| field(it, "k"))), [expected]);
         Ok(())
     }
 
@@ -444,7 +556,17 @@ impl Client {
                     (Elastic { core, caller, namespace: &name }, pick % shards.len());
                 let [own, next] = [at, (at + 1).min(shards.len() - 1)]
                     .map(|at| Selector::Number(shards[at].0.number));
+                let keys = [
+                    doc! {"k": 1},
+                    doc! {"_id": 1},
+                    doc! {"k": "hashed"},
+                    doc! {"k": 1, "seat": 1},
+                ];
                 let (change, mark) = match choice {
+                    1 | 7 if workload.layout == Layout::Changing => (
+                        elastic.set_key(&keys[pick % keys.len()], Some(1 + pick as u64 % 3), false),
+                        "new shard keys",
+                    ),
                     0 if core.cores() > 1 => (
                         elastic.relocate(own, None, Some(1 - shards[at].1.log_dir.0)),
                         "changes of core",

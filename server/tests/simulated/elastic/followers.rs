@@ -70,6 +70,7 @@ fn event_of(event: &Document) -> Event {
     Event {
         time: event.get("clusterTime").and_then(ValueRef::as_timestamp).unwrap().into(),
         id: field(&part(event, "documentKey").unwrap(), "_id"),
+        takes_seat: part(event, "fullDocument").is_some_and(|it| it.contains_key("seat")),
         version: part(event, "fullDocument").or(updated).map(|it| field(&it, "n")),
     }
 }
@@ -92,7 +93,7 @@ impl Consumer {
 
     /// Reads until the writers have stopped and it has reached the ends. It must then have their state.
     pub(super) async fn run(mut self, client: Client) {
-        let partitions = 1 + usize::from(client.workload.is_hashed);
+        let partitions = 1 + usize::from(client.workload.layout == super::Layout::Hashed);
         let (mut next, mut ends) = (vec![Offset(0); partitions], vec![None; partitions]);
         while next.iter().zip(&ends).any(|(next, end)| end.is_none_or(|end| *next < end)) {
             let partition = client.below(partitions);

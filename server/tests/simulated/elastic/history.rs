@@ -38,6 +38,8 @@ pub(super) struct Event {
     pub(super) id: i64,
     /// `None` for a delete.
     pub(super) version: Option<i64>,
+    /// Whether it inserts the key of the unique index.
+    pub(super) takes_seat: bool,
 }
 
 #[derive(Default)]
@@ -87,6 +89,14 @@ impl History {
         let streamed = opening.clone().chain(self.events.iter().map(|it| (it.id, it.version)));
         assert_eq!(by_document(streamed), consumed, "the stream and the consumer differ");
         assert!(self.events.is_sorted_by_key(|event| event.time));
+        let mut seated = None;
+        for Event { id, version, takes_seat, .. } in &self.events {
+            seated = seated.filter(|it| *it != id || version.is_some());
+            assert!(
+                !takes_seat || seated.replace(id).is_none(),
+                "{id} has taken a key that was in use"
+            );
+        }
         self.check_verdicts();
         let states = self
             .snapshots

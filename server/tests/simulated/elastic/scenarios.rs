@@ -1,21 +1,23 @@
 //! Fixed runs without faults.
 
 use super::{
-    Cluster,
+    Cluster, Layout,
     clients::{self, namespace, read_all},
+    history::account,
 };
+use crate::schedule::Fault;
 use millpond_bson::doc;
 use millpond_elastic::{Elastic, Selector};
 use millpond_node::meta::Change;
 use millpond_query::Code;
-use millpond_router::DocumentError;
-use millpond_runtime::Offset;
-use millpond_shard::ReadConcern;
+use millpond_router::{Caller, DocumentError};
+use millpond_runtime::{CoreId, NodeId, Offset, Rt};
+use millpond_shard::{ReadConcern, Write};
 use millpond_wire::messages::{AlterTopic, Setting};
-use std::time::Duration;
+use std::{cell::RefCell, rc::Rc, time::Duration};
 
 impl Cluster {
-    fn split(&self) {
+    pub(super) fn split(&self) {
         self.on_any_core("a shard is split", async |core, caller| {
             Elastic { core, caller, namespace: &namespace() }
                 .split(Selector::Owner(doc! {"_id": 0}), None)
@@ -26,7 +28,7 @@ impl Cluster {
 
 #[test]
 fn sealed_shards_leave_the_disk_at_the_end_of_the_history() {
-    let cluster = Cluster::start(1, 1, 1, false);
+    let cluster = Cluster::start(1, 1, 1, Layout::ById);
     cluster.on_any_core("the history is shortened", async |core, _| {
         let history = Setting {
             name: "documents.history.ms".into(),
@@ -43,15 +45,15 @@ fn sealed_shards_leave_the_disk_at_the_end_of_the_history() {
     let (before, _) = cluster.on_any_core("all is read", clients::write_and_read_all);
     cluster.split();
     cluster.split();
-    let read_before = async move |core: &std::rc::Rc<millpond_node::Core>, caller: &_| {
+    let read_before = async move |core: &Rc<millpond_node::Core>, caller: &_| {
         Ok(read_all(core.documents(caller), ReadConcern::At(before)).await)
     };
 
-    cluster.nodes.run_for(Duration::from_secs(9 * 60));
+    cluster.nodes.run_for(Duration::from_secs(19 * 60));
     assert_eq!(cluster.settled_topic().partitions.len(), 5);
     assert!(cluster.on_any_core("the past is read", read_before).is_ok());
 
-    cluster.nodes.run_for(Duration::from_secs(2 * 60));
+    cluster.nodes.run_for(Duration::from_secs(3 * 60));
     let topic = cluster.settled_topic();
     assert_eq!(topic.partitions.len(), 4, "three shards serve, and the first has the order");
     let refused = cluster.on_any_core("the past is read", read_before);
@@ -70,4 +72,47 @@ fn sealed_shards_leave_the_disk_at_the_end_of_the_history() {
     cluster.workload.history.borrow_mut().last = Some(last);
     cluster.check_late_consumer(|| ());
     cluster.check_groups();
+}
+
+#[test]
+fn writes_pause_for_at_most_four_commits() {
+    let (cluster, latencies) =
+        (Cluster::start(2, 3, 1, Layout::ById), Rc::new(RefCell::new(Vec::new())));
+    // Syncs then take far longer than all else.
+    cluster
+        .nodes
+        .schedule
+        .nodes
+        .iter()
+        .for_each(|node| cluster.nodes.perform(&Fault::SlowDisk(*node, 16)));
+    let (core, measured) = (cluster.nodes.cores.all().remove(0).1, Rc::clone(&latencies));
+    cluster.nodes.sim.node(NodeId(1)).start(CoreId(0), move |rt| async move {
+        loop {
+            let (began, caller) = (rt.mono(), Caller::default());
+            let statements = vec![clients::touch(doc! {"_id": account(9)}, 0, false).into()];
+            let write = Write { statements, ..Write::default() };
+            core.documents(&caller).writes().write(&namespace(), write, false).await.unwrap();
+            measured.borrow_mut().push(rt.mono() - began);
+        }
+    });
+    cluster.nodes.run_for(Duration::from_secs(2));
+    let usual = latencies.take();
+    let commit = usual.iter().sum::<u64>() / usual.len() as u64;
+    // A sync takes a random time, so the pause is the mean of several.
+    let pauses = [2, 4, 6, 8].map(|first| {
+        cluster.on_any_core("the written shard is split", async move |core, caller| {
+            let (name, middle) = (namespace(), doc! {"_id": account(first)});
+            Elastic { core, caller, namespace: &name }
+                .split(Selector::Owner(middle.clone()), Some(middle))
+                .await
+        });
+        cluster.nodes.run_for(Duration::from_secs(1));
+        // The longest write has also waited for its own commit.
+        latencies.take().into_iter().max().unwrap() - commit
+    });
+    let pause = pauses.iter().sum::<u64>() / pauses.len() as u64;
+    assert!(
+        (commit..=4 * commit).contains(&pause),
+        "writes paused for {pauses:?} ns, and a commit takes {commit}"
+    );
 }

@@ -42,7 +42,7 @@ impl Fixture {
         let at = |key: &u8| NewShard { start: vec![*key].into(), ..NewShard::default() };
         let targets = [NewShard::default()].into_iter().chain(borders.iter().map(at)).collect();
         self.next_id += 1;
-        let plan = HandoverPlan { id: self.next_id, sources: sources.to_vec(), targets };
+        let plan = HandoverPlan { key: None, id: self.next_id, sources: sources.to_vec(), targets };
         self.step(ShardStep::Plan(plan)).map(|_| self.next_id)
     }
 

@@ -10,7 +10,7 @@ use super::{
     event::Event,
     merge::Merge,
 };
-use crate::collection::{options_of, shard_key_of};
+use crate::collection::{declared_key_of, options_of};
 use millpond_bson::{Document, doc};
 use millpond_metadata::catalog::{
     Catalog, Collection, Departure, Fate, Hold, Namespace, Renamed, is_hidden,
@@ -180,7 +180,7 @@ impl Roster {
             None => {
                 let earlier = catalog.departures_from(name).rfind(|(id, _)| *id < topic_id);
                 let after = CommitTime(earlier.map_or(0, |(_, it)| it.time));
-                let notice = match shard_key_of(&collection) {
+                let notice = match declared_key_of(&collection) {
                     Some(key) => {
                         Event::notice("shardCollection", &collection, doc! {"shardKey": key})
                     }
@@ -249,9 +249,19 @@ impl Roster {
             let now = catalog.topic_by_id(*id).and_then(|topic| topic.collection.as_ref());
             let now = now.ok_or_else(|| purged(&known.namespace))?;
             if now.options != known.options {
-                merge.alter(*id, now);
                 modified
                     .push((Event::notice("modify", now, changed_options(known, now)), now.uuid));
+            }
+            if now.sharding != known.sharding {
+                let name =
+                    if known.sharding.is_some() { "reshardCollection" } else { "shardCollection" };
+                modified.push((
+                    Event::notice(name, now, doc! {"shardKey": declared_key_of(now)}),
+                    now.uuid,
+                ));
+            }
+            if now.options != known.options || now.sharding != known.sharding {
+                merge.alter(*id, now);
                 *known = Arc::clone(now);
             }
         }

@@ -1,0 +1,125 @@
+//! What the cores of a node have done since the last round.
+
+use bytes::Bytes;
+use millpond_node::Core;
+use millpond_partition::Partition;
+use millpond_router::concurrent::try_join_all;
+use millpond_runtime::{GroupId, Nanos, Rt, Runtime};
+use millpond_shard::proto_structs;
+use millpond_wire::messages::Failure;
+use std::{cell::Cell, rc::Rc};
+
+/// The unit of loads in a report: all the time of one core.
+pub(super) const WHOLE: f64 = 1e6;
+/// Idle replicas with a smaller log are left out.
+const BYTES_MIN: u64 = 64 << 10;
+/// How many times the counted work of its replicas the time of a core may be. The rest is that of its
+/// connections, and does not move with a replica.
+const SCALE_MAX: f64 = 3.0;
+/// The part of a core's load from which a shard reports its keys.
+const SAMPLED_SHARE: f64 = 0.25;
+
+/// The report of a node.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Report {
+    /// The load of each core.
+    pub(super) cores: Vec<u32>,
+    pub(super) free_bytes: u64,
+    pub(super) disk_bytes: u64,
+    pub(super) replicas: Vec<Replica>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Replica {
+    pub(super) group: GroupId,
+    pub(super) leads: bool,
+    pub(super) load: u32,
+    /// The parts of that load which a split would not spread.
+    pub(super) scattered: u32,
+    pub(super) sequential: u32,
+    /// The sizes of its log and, for a shard, of its documents.
+    pub(super) bytes: u64,
+    pub(super) document_bytes: u64,
+    /// A sample of the keys of `_id` that it was asked for.
+    pub(super) keys: Vec<Bytes>,
+}
+
+proto_structs! {
+    Report { 1: cores, 2: free_bytes, 3: disk_bytes, 4: replicas }
+    Replica { 1: group, 2: leads, 3: load, 4: scattered, 5: sequential, 6: bytes, 7: document_bytes, 8: keys }
+}
+
+/// Returns for how long a core has worked so far.
+pub(crate) type Busy = fn(&Runtime) -> Nanos;
+
+/// The clocks of a core.
+#[derive(Default)]
+pub(super) struct Meter {
+    pub(super) busy: Cell<Option<Busy>>,
+    /// The time of the last report, and how long the core had been busy until then.
+    pub(super) last: Cell<(Nanos, Nanos)>,
+}
+
+/// Returns the report of this node, and begins the next.
+pub(super) async fn of_node(core: &Rc<Core>) -> Result<Report, Failure> {
+    let on_core = |id| core.at(id, |core| Box::pin(of_core(core)));
+    let add = |mut all: Report, mut next: Report| {
+        all.cores.append(&mut next.cores);
+        all.replicas.append(&mut next.replicas);
+        if next.disk_bytes > 0 && (all.disk_bytes == 0 || next.free_bytes < all.free_bytes) {
+            (all.free_bytes, all.disk_bytes) = (next.free_bytes, next.disk_bytes);
+        }
+        all
+    };
+    Ok(try_join_all(&core.rt, core.core_ids().map(on_core))
+        .await?
+        .into_iter()
+        .fold(Report::default(), add))
+}
+
+async fn of_core(core: Rc<Core>) -> Report {
+    let (meter, mut all) = (core.extensions.get::<Meter>(), Vec::new());
+    let now = (core.rt.mono(), meter.busy.get().map_or(0, |busy| busy(&core.rt)));
+    let before = meter.last.replace(now);
+    let mut partitions = core.owned_partitions();
+    partitions.sort_unstable_by_key(|partition| partition.group);
+    for partition in partitions {
+        let Ok(state) = partition.state() else { continue };
+        let offsets = if partition.demand.is_ordered() { 0 } else { state.high_watermark.0 };
+        let used = partition.usage.take(
+            offsets,
+            state.bytes,
+            partition.log.is_collection(partition.group),
+        );
+        all.extend((used.all_ns > 0 || state.bytes >= BYTES_MIN).then_some((
+            partition,
+            state.bytes,
+            used,
+        )));
+        core.rt.yield_if_needed().await;
+    }
+    let counted_ns = all.iter().map(|(.., used)| used.all_ns).sum::<Nanos>() as f64;
+    // The simulator measures no time.
+    let busy_ns = if now.1 > before.1 { (now.1 - before.1) as f64 } else { counted_ns };
+    let (scale, passed_ns) =
+        ((busy_ns / counted_ns.max(1.0)).min(SCALE_MAX), (now.0 - before.0).max(1) as f64);
+    let load = |ns: Nanos| (ns as f64 * scale / passed_ns * WHOLE) as u32;
+    let describe =
+        |(partition, bytes, used): (Rc<Partition>, u64, millpond_partition::usage::Used)| {
+            let (group, leads) = (partition.group, partition.serves().is_ok());
+            let is_sampled = leads && used.all_ns as f64 >= SAMPLED_SHARE * counted_ns;
+            Replica {
+                group,
+                leads,
+                load: load(used.all_ns),
+                scattered: load(used.scattered_ns),
+                sequential: load(used.sequential_ns),
+                bytes,
+                document_bytes: core.shards.directory(group).map_or(0, |it| it.totals(group).bytes),
+                keys: if is_sampled { used.keys } else { Vec::new() },
+            }
+        };
+    let (replicas, disk) = (all.into_iter().map(describe).collect(), core.disk_space().await);
+    let cores = vec![(busy_ns / passed_ns * WHOLE) as u32];
+    Report { cores, free_bytes: disk.free_bytes, disk_bytes: disk.total_bytes, replicas }
+}

@@ -1,0 +1,181 @@
+//! The requests of operators to the balancer, and the calls of other nodes.
+
+use super::{
+    report,
+    round::{Call, Entry, State, invalid, name_of, send},
+    view::Node,
+};
+use bytes::Bytes;
+use millpond_bson::{Array, Document, ValueRef, doc};
+use millpond_metadata::catalog::{Balancing, META_GROUP};
+use millpond_node::{Core, meta::Change};
+use millpond_runtime::{CoreId, GroupId, LocalBoxFuture, Nanos, Rt};
+use millpond_shard::{proto, proto_structs};
+use millpond_wire::messages::{Failure, Opaque};
+use std::{rc::Rc, time::Duration};
+
+/// The decisions, copies and busiest groups that a status lists.
+const LISTED_MAX: usize = 100;
+/// How often a request looks for the leader of the catalog, and the pause in between.
+const ATTEMPTS_MAX: u32 = 50;
+const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// A node that joins or leaves a zone.
+#[derive(Clone, Debug, Default)]
+pub struct ZoneMember {
+    /// The name of the zone.
+    pub zone: String,
+    /// The id of the node.
+    pub node: u64,
+    /// Whether it joins.
+    pub is_member: bool,
+}
+
+/// The fields of [`Balancing`] to change, and a zone.
+#[derive(Clone, Debug, Default)]
+#[expect(missing_docs, reason = "they are those of `Balancing`")]
+pub struct Settings {
+    pub is_paused: Option<bool>,
+    pub splits: Option<bool>,
+    pub busy_millionths: Option<u32>,
+    pub split_bytes: Option<u64>,
+    pub repair_after_ms: Option<u64>,
+    pub copy_bytes_per_s: Option<u64>,
+    pub member: Option<ZoneMember>,
+}
+
+proto_structs! {
+    Settings {
+        1: is_paused, 2: splits, 3: busy_millionths, 4: split_bytes, 5: repair_after_ms, 6: copy_bytes_per_s,
+        7: member,
+    }
+    ZoneMember { 1: zone, 2: node, 3: is_member }
+}
+
+impl Settings {
+    fn applied_to(&self, old: Balancing) -> Balancing {
+        Balancing {
+            is_paused: self.is_paused.unwrap_or(old.is_paused),
+            splits: self.splits.unwrap_or(old.splits),
+            busy_millionths: self.busy_millionths.unwrap_or(old.busy_millionths),
+            split_bytes: self.split_bytes.unwrap_or(old.split_bytes),
+            repair_after_ms: self.repair_after_ms.unwrap_or(old.repair_after_ms),
+            copy_bytes_per_s: self.copy_bytes_per_s.unwrap_or(old.copy_bytes_per_s),
+        }
+    }
+}
+
+/// The balancer of the cluster, from any core. The caller checks permissions.
+#[derive(Clone, Copy)]
+pub struct Balancer<'a>(pub &'a Rc<Core>);
+
+impl<'a> Balancer<'a> {
+    /// Changes some settings, or none. Returns all of them, the loads, the plan and the last steps.
+    pub fn configure(self, settings: Settings) -> LocalBoxFuture<'a, Result<Document, Failure>> {
+        Box::pin(async move {
+            let (core, mut attempts) = (self.0, 1);
+            loop {
+                let status = match core.leaders.leader_of(META_GROUP) {
+                    Some(leader) if leader.0 != core.identity.node_id => {
+                        send(core, leader, &Call::Status(settings.clone())).await
+                    }
+                    _ => configure_here(core, settings.clone()).await,
+                };
+                match status {
+                    Err(failure) if !failure.is_final() && attempts < ATTEMPTS_MAX => attempts += 1,
+                    status => return Document::from_bytes(status?).map_err(invalid),
+                }
+                core.rt.sleep(ATTEMPT_PAUSE).await;
+            }
+        })
+    }
+}
+
+/// Responds to a request of the kind `Balance`, which only a node may send.
+pub fn respond(core: &Rc<Core>, request: Opaque) -> LocalBoxFuture<'_, Result<Opaque, Failure>> {
+    Box::pin(async move {
+        let body = match proto::decode(&request.body).map_err(invalid)? {
+            Call::Report => proto::encode(&report::of_node(core).await?),
+            Call::Status(settings) => configure_here(core, settings).await?,
+        };
+        Ok(Opaque { body })
+    })
+}
+
+async fn configure_here(core: &Rc<Core>, settings: Settings) -> Result<Bytes, Failure> {
+    let configure = async move |core: Rc<Core>| {
+        core.ensure_meta_leader().await?;
+        let old = core.catalog.borrow().balancing();
+        if settings.applied_to(old) != old {
+            core.change(Change::Balancing(settings.applied_to(old))).await?;
+        }
+        if let Some(ZoneMember { zone, node, is_member }) = settings.member {
+            core.change(Change::Zone(zone, node, is_member)).await?;
+        }
+        Ok(status(&core, &State::of(&core).borrow()).into_bytes())
+    };
+    core.at(CoreId(0), configure).await?
+}
+
+fn status(core: &Core, state: &State) -> Document {
+    let settings = core.catalog.borrow().balancing();
+    let entries =
+        |all: &mut dyn Iterator<Item = &Entry>| Array::from_iter(all.take(LISTED_MAX).map(entry));
+    let mut busiest = Vec::from_iter(state.view.groups.iter().filter(|it| it.leader_load > 0.0));
+    busiest.sort_by(|a, b| b.leader_load.total_cmp(&a.leader_load));
+    let busiest = busiest.into_iter().take(LISTED_MAX).map(|it| {
+        doc! {"name": name_of(core, it.id), "group": it.id.0 as i64, "node": it.nodes[0] as i64, "load": it.leader_load}
+    });
+    let copies =
+        state.copies.iter().take(LISTED_MAX).map(|(to, began)| copy(core, state, *to, *began));
+    doc! {
+        "mode": if settings.is_paused { "off" } else { "full" },
+        "inBalancerRound": !state.copies.is_empty(),
+        "numBalancerRounds": state.rounds as i64,
+        "isObserving": state.is_observing(),
+        "splits": settings.splits,
+        "busyPercent": f64::from(settings.busy_millionths) / 1e4,
+        "splitBytes": settings.split_bytes as i64,
+        "repairAfterMs": settings.repair_after_ms as i64,
+        "copyBytesPerSecond": settings.copy_bytes_per_s as i64,
+        "nodes": Array::from_iter(state.view.nodes.iter().map(|(id, it)| node(*id, it))),
+        "busiest": Array::from_iter(busiest),
+        "copies": Array::from_iter(copies),
+        "plan": entries(&mut state.plan.iter()),
+        "history": entries(&mut state.history.iter().rev()),
+    }
+}
+
+fn entry(Entry { time_ms, name, action, reason, is_refusal }: &Entry) -> Document {
+    let time = ValueRef::DateTime(*time_ms);
+    doc! {"time": time, "name": name.as_str(), "action": action.as_str(), "reason": reason.as_str(), "isRefusal": *is_refusal}
+}
+
+fn node(id: u64, node: &Node) -> Document {
+    doc! {
+        "node": id as i64,
+        "silentMs": node.silent_ms as i64,
+        "cores": Array::from_iter(node.cores.iter().map(|core| core.mean)),
+        "freeBytes": node.free_bytes as i64,
+        "diskBytes": node.disk_bytes as i64,
+    }
+}
+
+/// Describes the copy of a group to a node, which had so many bytes at a time.
+fn copy(
+    core: &Core,
+    state: &State,
+    (group, node): (GroupId, u64),
+    (began, first_bytes): (Nanos, u64),
+) -> Document {
+    let total = state.view.groups.iter().find(|it| it.id == group).map_or(0, |it| it.bytes);
+    let done = state.observations.bytes_on(node, group).min(total);
+    let per_ms = done.saturating_sub(first_bytes) as f64 / ((core.rt.mono() - began) as f64 / 1e6);
+    doc! {
+        "name": name_of(core, group),
+        "to": node as i64,
+        "bytes": total as i64,
+        "bytesLeft": (total - done) as i64,
+        "msLeft": (per_ms > 0.0).then(|| ((total - done) as f64 / per_ms) as i64),
+    }
+}
