@@ -3,7 +3,7 @@
 //! A server executes the commands of a connection one after the other, so each operation has a
 //! connection to itself. An operation that is cancelled closes it, which ends a running query.
 
-use crate::conn::Conn;
+use crate::{collection::routes::Routes, conn::Conn};
 use bson::{RawDocumentBuf, Timestamp, raw::cstr, rawdoc};
 use std::sync::{
     Mutex, MutexGuard,
@@ -37,6 +37,8 @@ impl Session {
 
 /// Sessions that are created on demand and reused, the most recent first.
 pub(crate) struct Pool {
+    /// Where the commands of each collection go.
+    pub(crate) routes: Routes,
     idle: Mutex<Vec<Session>>,
     permits: Semaphore,
     /// The latest `operationTime` of any session, with its seconds in the upper half.
@@ -53,12 +55,19 @@ impl Pool {
     /// Creates a pool of at most `size` sessions. Further operations wait in order.
     pub(crate) fn new(size: usize) -> Self {
         let permits = Semaphore::new(size.clamp(1, Semaphore::MAX_PERMITS));
-        Self { idle: Mutex::default(), permits, time: AtomicU64::new(0) }
+        Self { routes: Routes::default(), idle: Mutex::default(), permits, time: AtomicU64::new(0) }
     }
 
-    pub(crate) async fn lease(&self) -> Lease<'_> {
+    /// Waits for a session. It is connected to `endpoint` if an idle one is.
+    pub(crate) async fn lease(&self, endpoint: &str) -> Lease<'_> {
         let permit = self.permits.acquire().await.expect("the semaphore is never closed");
-        Lease { session: self.take(), _permit: permit }
+        let mut idle = self.idle();
+        let suits =
+            |it: &Session| it.conn.as_ref().is_none_or(|conn| &**conn.endpoint() == endpoint);
+        // The connections to other cores stay while there is room.
+        let is_full = idle.len() > self.permits.available_permits();
+        let found = idle.iter().rposition(suits).or(is_full.then_some(0));
+        Lease { session: found.map(|at| idle.remove(at)).unwrap_or_default(), _permit: permit }
     }
 
     pub(crate) fn release(&self, lease: Lease<'_>) {

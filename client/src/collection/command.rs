@@ -1,4 +1,4 @@
-//! Sends a command to any server, which routes it to the shard, and retries it where that is safe.
+//! Sends a command to the core of its shard or to any other, and retries it where that is safe.
 
 use super::{
     pinned::{Failure, Pinned, is_transient},
@@ -24,6 +24,9 @@ const DOCUMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 const COMMAND_BYTES_MAX: usize = DOCUMENT_BYTES_MAX + 16 * 1024;
 /// The increment of a commit time has the milliseconds above a counter of so many bits.
 const COUNTER_BITS: u32 = 22;
+
+/// The position of an endpoint that was chosen for its shard, and not from the list of all.
+const ROUTED: usize = usize::MAX;
 
 /// What a command does, which determines its retries and the effect of its errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,7 +145,8 @@ impl Target {
             return self.run_in_transaction(&doing, transaction, command).await;
         }
         let mut tries = RetryState::new(&doing, self.client.api_timeout(), access.retry_policy());
-        let Some(mut lease) = tries.within(self.client.pool().lease()).await else {
+        let first = self.first_endpoint(&command);
+        let Some(mut lease) = tries.within(self.client.pool().lease(&first.1)).await else {
             return Err(tries.timed_out().with_effect(Effect::None));
         };
         if matches!(access, Access::WriteOne | Access::WriteBatch) {
@@ -150,10 +154,26 @@ impl Target {
             lease.session.identify(&mut command);
         }
         let request = Request { doing: &doing, access, command: self.complete(command)? };
-        let first = self.client.any_endpoint();
         let result = self.repeat(&request, first, &mut lease.session, &mut tries).await;
         self.client.pool().release(lease);
         result
+    }
+
+    /// Returns the endpoint to try first. Fetches the routes in the background if they are due.
+    fn first_endpoint(&self, command: &RawDocumentBuf) -> (usize, Arc<str>) {
+        if self.name() == "$cmd" {
+            return self.client.any_endpoint();
+        }
+        let (routed, is_due) = self.client.pool().routes.find(&self.namespace, command);
+        if is_due {
+            let (client, namespace) = (self.client.clone(), Arc::clone(&self.namespace));
+            tokio::spawn(async move {
+                let reply =
+                    client.run_command("admin", bson::doc! {"listRoutes": &*namespace}).await;
+                client.pool().routes.set(&namespace, reply.ok().as_ref());
+            });
+        }
+        routed.map_or_else(|| self.client.any_endpoint(), |endpoint| (ROUTED, endpoint))
     }
 
     /// Sends a command of a transaction once, to the transaction's server.
@@ -261,6 +281,7 @@ impl Target {
         }
         if result.as_ref().is_err_and(Error::is_retryable) {
             self.client.skip_endpoint(position);
+            self.client.pool().routes.set(&self.namespace, None);
         }
         result
     }

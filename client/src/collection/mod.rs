@@ -51,6 +51,7 @@ mod pinned;
 mod projection;
 mod raw_write;
 mod reply;
+pub(crate) mod routes;
 mod transaction;
 mod update;
 

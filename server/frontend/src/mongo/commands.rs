@@ -158,6 +158,7 @@ commands! {
     mergeChunks => sharding::merge, InHandler, [Admin, Writes];
     moveChunk | movechunk => sharding::relocate, InHandler, [Admin, Writes];
     listChunks => sharding::list_chunks, InHandler, [Admin];
+    listRoutes => sharding::list_routes, InHandler, [Admin];
     listShards | listshards => sharding::list_shards, Cluster(Describe), [Admin];
 
     commitOffsets => transactions::commit_offsets, InHandler, [Transactional];

@@ -2,10 +2,11 @@
 //! and of the balancer.
 
 use super::call::{Call, Reply, Result, check_writable};
-use millpond_bson::{Array, doc};
+use millpond_bson::{Array, Document, doc};
 use millpond_elastic::{Balancer, Elastic, Selector, Settings, ZoneMember};
 use millpond_metadata::{
     catalog::{Namespace, Node},
+    catalog::{Partition, Shard, Topic},
     security::acl::Operation::{Alter, Create, Read},
 };
 use millpond_mongo::{
@@ -133,6 +134,25 @@ pub(super) async fn list_chunks(call: &Call<'_>) -> Result {
     let namespace = Namespace::parse(sharding::list_chunks(call.request)?)?;
     call.authorize(&[Read], &namespace)?;
     Ok(elastic(call, &namespace).list().await?.into())
+}
+
+/// Tells the Rust client where each shard is led, and its lowest key unless that is a hash.
+pub(super) async fn list_routes(call: &Call<'_>) -> Result {
+    let namespace = Namespace::parse(sharding::list_chunks(call.request)?)?;
+    call.authorize(&[Read], &namespace)?;
+    let (core, catalog) = (&call.frontend.core, call.frontend.core.catalog.borrow());
+    let route = |(shard, place): (&Shard, &Partition)| {
+        let leader = core.leaders.leader_or_preferred(place).0;
+        let (host, ports) = match catalog.node(leader).filter(|_| leader != core.identity.node_id) {
+            Some(node) => (&node.host, &node.ports[..]),
+            None => (&core.config.advertise, &call.frontend.ports[..]),
+        };
+        let port = ports.get(usize::from(place.log_dir.0) % ports.len().max(1));
+        let min = (!shard.min.is_empty()).then(|| Document::from_trusted(shard.min.clone()));
+        doc! {"min": min, "host": host.as_str(), "port": port.map(|it| i32::from(*it))}
+    };
+    let shards = catalog.collection(&namespace).into_iter().flat_map(Topic::serving_shards);
+    Ok(doc! {"routes": Array::from_iter(shards.map(route))}.into())
 }
 
 /// Returns the collection whose shards the client may change.

@@ -189,7 +189,7 @@ pub fn configure_balancer(request: &Request) -> Result<BalancerSettings> {
     Ok(BalancerSettings { splits, busy_percent, split_bytes, repair_after_ms, copy_bytes_per_s })
 }
 
-/// Parses `listChunks`, and returns the namespace.
+/// Parses `listChunks` or `listRoutes`, and returns the namespace.
 pub fn list_chunks(request: &Request) -> Result<&str> {
     super::diagnostic::no_arguments(request)?;
     request.collection()

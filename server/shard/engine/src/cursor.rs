@@ -17,7 +17,7 @@ use std::{collections::VecDeque, vec};
 const PAGE_ROWS_MAX: usize = 1024;
 const PAGE_BYTES_MAX: usize = 64 * 1024;
 /// Rows of the first page after a seek that has left most of a page unread.
-const SOUGHT_ROWS: usize = 4;
+const SOUGHT_ROWS: usize = 2;
 /// Rows, read or expected, from which a scan evicts nothing from the store's cache.
 const BULK_ROWS: usize = 1000;
 
