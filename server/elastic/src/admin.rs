@@ -6,7 +6,9 @@ use crate::{
     handover::check_options,
 };
 use bytes::Bytes;
-use millpond_bson::{Array, Document, DocumentBuilder, Value, ValueRef, compare, doc};
+use millpond_bson::{
+    Array, Document, DocumentBuilder, ObjectId, Value, ValueRef, compare, doc, key,
+};
 use millpond_metadata::{
     catalog::{
         Collection, HandoverFailure, HandoverPlan, Namespace, NewShard, Partition, Shard,
@@ -15,10 +17,13 @@ use millpond_metadata::{
     catalog::{KeyPattern, Keys, SHARDS_MAX, ShardMap, Sharding, ZoneRange},
 };
 use millpond_node::Core;
-use millpond_query::Code;
+use millpond_query::{Code, index::Index};
 use millpond_router::{Caller, DocumentError, Result, concurrent::try_join_all, shard_key_of};
 use millpond_runtime::{GroupId, LocalBoxFuture, Rt};
-use millpond_shard::{CommitTime, ReadConcern, ShardId, call::Stats, key::ShardKey};
+use millpond_shard::{
+    CommitTime, ReadConcern, ShardId, call::Stats, key::GENERATED, key::ShardKey,
+    key::check_shard_key,
+};
 use std::{sync::Arc, time::Duration};
 
 /// How often a command plans its handover if that is interrupted, and the pause in between.
@@ -157,9 +162,14 @@ impl<'a> Elastic<'a> {
             if is_by_id && found.shard_key.is_none() {
                 return self.change(&found, ShardStep::KeyById).await;
             }
-            namespaces.index_shard_key(self.namespace, pattern, is_unique).await?;
+            let index = namespaces.index_shard_key(self.namespace, pattern, is_unique);
             if found.collection.shard_key().is_some_and(|key| key == pattern.as_bytes()) {
-                return Ok(());
+                return index.await;
+            }
+            for spec in
+                self.core.documents(self.caller).indexes().index_specs(self.namespace).await?
+            {
+                check_shard_key(Some(pattern).filter(|_| !is_by_id), &Index::parse_listed(&spec)?)?;
             }
             let count =
                 shards.unwrap_or_else(|| namespaces.default_shards()).min(SHARDS_MAX.into());
@@ -182,7 +192,17 @@ impl<'a> Elastic<'a> {
                 ));
             }
             let key = Some(KeyPattern(pattern.clone().into_bytes()));
-            self.run(&found, HandoverPlan { id: 0, sources, targets, key }).await
+            let plan = HandoverPlan { id: 0, sources, targets, key };
+            // A command that is refused leaves no index behind.
+            let change =
+                ShardChange { topic_id: found.topic.topic_id, step: ShardStep::Plan(plan.clone()) };
+            let tried =
+                self.core.catalog.borrow().plan_shards(&change, self.core.identity.log_dirs);
+            tried
+                .map(drop)
+                .map_err(|why| DocumentError::failed(Code::ILLEGAL_OPERATION, why.to_string()))?;
+            index.await?;
+            self.run(&found, plan).await
         })
     }
 
@@ -362,6 +382,12 @@ impl<'a> Elastic<'a> {
     /// Plans a handover and waits for its end. Plans it again if it was only interrupted.
     async fn run(self, found: &Found, mut plan: HandoverPlan) -> Result<()> {
         check_options(&found.collection)?;
+        let last_second = key::encode(ObjectId::new(u32::MAX, 0))..=key::encode(GENERATED);
+        if found.shard_key.is_none()
+            && plan.targets.iter().any(|it| last_second.contains(&it.start.to_vec()))
+        {
+            return Err(refuse("no _id could be generated above that ObjectId"));
+        }
         let mut attempts = 0;
         loop {
             (plan.id, attempts) = (self.core.rt.rand(), attempts + 1);

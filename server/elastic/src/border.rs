@@ -78,7 +78,14 @@ pub(crate) async fn sample(
         let page = shards.call(number, &scan).await?;
         for document in &page.documents {
             if seen % stride == 0 {
-                kept.push(at_document(shard_key, document)?);
+                let mut shard = at_document(shard_key, document)?;
+                if !is_short(&shard) {
+                    // It still counts for the sizes of the parts.
+                    let start =
+                        shard.start.iter().chain(&[0; BORDER_BYTES_MAX]).take(BORDER_BYTES_MAX + 1);
+                    shard = NewShard { start: start.copied().collect(), ..NewShard::default() };
+                }
+                kept.push(shard);
             }
             seen += 1;
             if kept.len() == 4 * SAMPLE {
@@ -103,7 +110,7 @@ pub(crate) fn after_parts(
     for part in parts {
         let fits = |it: &&NewShard| {
             borders.last().or(sample.first()).is_some_and(|last| last.start < it.start)
-                && it.start.len().max(it.min.len() / 2) <= BORDER_BYTES_MAX
+                && is_short(it)
         };
         let next = sample.iter().skip((part * sample.len() as f64) as usize).find(fits).cloned();
         borders.extend(next);
@@ -127,6 +134,10 @@ pub(crate) async fn from_id(shards: Shards<'_>, number: u32, key: &[u8]) -> Resu
     let range = KeyRange { start: key.into(), ..KeyRange::all() };
     let page = shards.call(number, &Scan { documents_max: 1, ..scan_of(vec![range]) }).await?;
     at_document(None, page.documents.first().ok_or_else(too_few_keys)?)
+}
+
+fn is_short(border: &NewShard) -> bool {
+    border.start.len().max(border.min.len() / 2) <= BORDER_BYTES_MAX
 }
 
 fn too_few_keys() -> DocumentError {

@@ -12,13 +12,14 @@ use millpond_metadata::{
 };
 use millpond_node::Core;
 use millpond_query::{Code, KeyRange, index::Index};
-use millpond_router::{Caller, DocumentError, Result, check_shard_key, concurrent::try_join_all};
+use millpond_router::{Caller, DocumentError, Result, concurrent::try_join_all};
 use millpond_runtime::{Offset, Rt};
 use millpond_shard::{
     CommitTime, Malformed, Order, ReadChanges, ReadConcern, Scan, ShardCall, ShardId,
     call::Stats,
     handover::{Adopt, Freeze, LogEnd, ReadLog, Transfer},
     indexes::IndexCommand,
+    key::check_shard_key,
     key::{ShardKey, placement_key},
     order::OFFSETS_MAX,
     record::{Change, ChangeKind},
@@ -178,8 +179,8 @@ impl<'a> Copier<'a> {
                 let rate = shards.core.catalog.borrow().balancing().copy_bytes_per_s;
                 let due = (bytes as u64 * 1_000_000).checked_div(rate).map(Duration::from_micros);
                 let pace = shards.core.rt.sleep(due.unwrap_or_default());
-                let copies =
-                    self.divide(page.documents.into_iter().map(Transfer::Document), false)?;
+                let copies = self
+                    .divide(page.documents.into_iter().map(|it| (Transfer::Document(it), false)))?;
                 let ((read, ()), written) =
                     zip(zip(read, pace), self.send(copies, page.time, 0)).await;
                 next = written.and(read)?;
@@ -191,17 +192,15 @@ impl<'a> Copier<'a> {
     /// Replays the next part of each source's log. Returns whether that has reached all their ends.
     pub(crate) async fn follow_logs(&mut self) -> Result<bool> {
         let shards = self.shards;
+        let new_key = self.shard_key.as_ref().filter(|_| self.is_new_key);
+        // A delete may go to every target.
+        let bytes_max = 2 * PAGE_BYTES / (self.sources.len() * self.targets.len()).max(2) as u32;
         let read = async |source: &Source| {
             let end = source.end.map_or(Offset(u64::MAX), |end| end.offset);
             shards
                 .call(
                     source.number,
-                    &ReadLog {
-                        from: source.next,
-                        end,
-                        bytes_max: PAGE_BYTES,
-                        copies_end: Offset(0),
-                    },
+                    &ReadLog { from: source.next, end, bytes_max, copies_end: Offset(0) },
                 )
                 .await
         };
@@ -216,7 +215,8 @@ impl<'a> Copier<'a> {
                     if record.offset == source.next.0 {
                         let change = Change::decode(&record)?;
                         (source.next, time) = (source.next.plus(1), time.max(change.time));
-                        changes.extend(transfer_of(change)?);
+                        let may_move = new_key.is_some_and(|key| may_change(key, &change));
+                        changes.extend(transfer_of(change)?.map(|copy| (copy, may_move)));
                     }
                 }
                 shards.core.rt.yield_if_needed().await;
@@ -226,9 +226,7 @@ impl<'a> Copier<'a> {
             }
             is_complete &= source.end.map_or(!page.has_more, |end| source.next >= end.offset);
         }
-        self.send(self.divide(changes.into_iter(), self.is_new_key)?, time, 0)
-            .await
-            .map(|()| is_complete)
+        self.send(self.divide(changes.into_iter())?, time, 0).await.map(|()| is_complete)
     }
 
     /// Ends the writes of a generation at all sources.
@@ -255,14 +253,10 @@ impl<'a> Copier<'a> {
         Ok((time, all.into_iter().map(|(number, end)| (number, end.offset.0)).collect()))
     }
 
-    /// Returns the copies for each target. If documents `may_move`, the others delete them.
-    fn divide(
-        &self,
-        all: impl Iterator<Item = Transfer>,
-        may_move: bool,
-    ) -> Result<Vec<Vec<Transfer>>> {
+    /// Returns the copies for each target. If a document may have moved, the others delete it.
+    fn divide(&self, all: impl Iterator<Item = (Transfer, bool)>) -> Result<Vec<Vec<Transfer>>> {
         let (mut parts, key) = (vec![Vec::new(); self.targets.len()], self.shard_key.as_ref());
-        for copy in all {
+        for (copy, may_move) in all {
             let placed = match &copy {
                 Transfer::Document(document) => Some(placement_key(key, document)?),
                 // A delete has no other field than `_id`.
@@ -302,6 +296,15 @@ impl<'a> Copier<'a> {
         };
         try_join_all(&shards.core.rt, self.targets.iter_mut().zip(copies).map(send)).await.map(drop)
     }
+}
+
+/// Whether a change may have given a document other values in the fields of a key.
+fn may_change(key: &ShardKey, change: &Change) -> bool {
+    let names = key.fields().iter().map(|path| path.parts()[0].as_bytes());
+    let mentions = |updated: &Document| {
+        names.clone().any(|name| updated.as_bytes().windows(name.len().max(1)).any(|it| it == name))
+    };
+    change.kind != ChangeKind::Insert && change.description.as_ref().is_none_or(mentions)
 }
 
 fn transfer_of(change: Change) -> Result<Option<Transfer>> {

@@ -19,7 +19,7 @@ const CLOSE_NS: u64 = 10_000_000;
 const CLOSE_ROUNDS: u32 = 8;
 /// How long the targets may fail to reach those ends, and a source may be too busy to freeze.
 const CATCH_UP_NS: u64 = 10 * 60 * 1_000_000_000;
-/// The pause after a source was too busy to freeze.
+/// The first pause after a source was too busy to freeze. It doubles, because each try holds writes up.
 const BUSY_PAUSE: Duration = Duration::from_secs(2);
 /// How long sources stay frozen before the handover is undone.
 const FROZEN_MAX: Duration = Duration::from_secs(5);
@@ -52,14 +52,19 @@ pub(crate) async fn run(core: Rc<Core>, source: GroupId, id: u64) {
     };
     let error =
         result.err().unwrap_or_else(|| interrupted("another command has changed the collection"));
-    let is_transient =
-        !matches!(&error, DocumentError::Failed(it) if it.code != Code::QUERY_PLAN_KILLED);
+    let is_transient = is_transient(&error);
     core.shards.resources().count(|counters| counters.handovers_undone += 1);
     tracing::warn!(topic = topic.name, id, %error, "undoing a handover");
     let failure = HandoverFailure { why: error.to_string(), is_transient };
     if task.change(&topic, ShardStep::Abort { id, failure }).await.is_err() {
         core.rt.sleep(RETRY).await;
     }
+}
+
+/// Whether another attempt of a handover may succeed soon.
+pub(crate) fn is_transient(error: &DocumentError) -> bool {
+    let passing = [Code::QUERY_PLAN_KILLED, Code::CONFLICTING_OPERATION_IN_PROGRESS];
+    !matches!(error, DocumentError::Failed(it) if !passing.contains(&it.code))
 }
 
 /// Fails if the options of a collection need all its documents in one place.
@@ -119,7 +124,7 @@ impl Task<'_> {
         let mut copier = Copier::new(self.core, &topic)?;
         copier.begin().await?;
         copier.copy_documents().await?;
-        let until = rt.mono() + CATCH_UP_NS;
+        let (until, mut pause) = (rt.mono() + CATCH_UP_NS, BUSY_PAUSE);
         let topic = loop {
             catch_up(&mut copier, self.core, until).await?;
             // The commit has no effect if the options change after this.
@@ -131,7 +136,8 @@ impl Task<'_> {
                         && copier.has_one_source()
                         && rt.mono() < until =>
                 {
-                    rt.sleep(BUSY_PAUSE).await;
+                    rt.sleep(pause).await;
+                    pause *= 2;
                 }
                 frozen => break frozen.map(|()| topic)?,
             }

@@ -14,7 +14,7 @@
 //! - the [`balancer`] makes such requests by itself, and [`forced`] does for tests
 //! - each core looks after the shards that it leads, in [`duties`]:
 //!   - [`handover`] carries out a plan, and [`copy`] fills its targets
-//!   - [`sequencer`] orders the changes of a partition, as [`merge`] decides
+//!   - [`sequencer`] orders the changes of a partition
 //!   - [`retire`] drops sealed shards at the end of the history
 
 mod admin;
@@ -24,7 +24,6 @@ mod copy;
 mod duties;
 mod forced;
 mod handover;
-mod merge;
 mod retire;
 mod sequencer;
 

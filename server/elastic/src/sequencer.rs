@@ -3,8 +3,10 @@
 //! While the partition has readers, the sequencer follows the shards within milliseconds. Otherwise it
 //! looks from time to time, and a reader first waits for it.
 
-use crate::merge::Merge;
+mod merge;
+
 use futures_lite::future::or;
+use merge::Merge;
 use millpond_metadata::catalog::Topic;
 use millpond_node::Core;
 use millpond_partition::Partition;

@@ -1,9 +1,11 @@
 //! What a core provides to its shards, and their clock.
 
 use crate::core::Core;
+use millpond_bson::Document;
 use millpond_metadata::catalog::Keys;
 use millpond_partition::Partition;
 use millpond_resources::{Charge, evaluator::Evaluator};
+use millpond_router::shard_key_of;
 use millpond_runtime::{GroupId, LocalBoxFuture, Offset, Rt};
 use millpond_shard::{
     CommitTime, Error, ErrorKind, Request, Response, ShardId,
@@ -91,6 +93,10 @@ impl Host for Core {
             && topic.collection.as_ref().is_some_and(|it| it.shard_key().is_none());
         let ids = (is_by_id && shard.keys != Keys::ALL).then(|| shard.keys.clone());
         Life { stage, born: CommitTime(shard.birth.time), is_by_id, ids }
+    }
+
+    fn shard_key(&self, group: GroupId) -> Option<Document> {
+        shard_key_of(self.catalog.borrow().partition_of(group)?.0.collection.as_ref()?)
     }
 
     fn probe_others(

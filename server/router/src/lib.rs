@@ -56,7 +56,7 @@ pub use cursors::List;
 pub use documents::Documents;
 pub use error::{DocumentError, Result};
 pub use followers::ReadPreference;
-pub use indexes::{Indexes, commands::check_shard_key};
+pub use indexes::Indexes;
 pub use metadata::Metadata;
 pub use namespaces::{Namespaces, ddl::Created, dropped::Dropped};
 pub use op::{Caller, OpContext};

@@ -71,6 +71,8 @@ pub(crate) struct Effects {
     pub(crate) participants: Vec<GroupId>,
     /// The shards that were sent a write, and have not responded.
     pub(crate) unconfirmed: Vec<GroupId>,
+    /// Whether its commit returns only once all its changes are in the logs.
+    pub(crate) awaits_changes: bool,
     /// The shard that takes its events if it has no participant.
     pub(crate) carrier: Option<GroupId>,
     /// Its events, by topic id and partition.
@@ -253,6 +255,11 @@ impl Transaction {
         effects.view = effects.view.merge(joined.view)?;
         state.witness = effects.participants.first().copied().or(effects.carrier);
         Ok(())
+    }
+
+    /// Sets [`Effects::awaits_changes`].
+    pub(crate) fn await_changes(&self) {
+        self.state().effects.awaits_changes = true;
     }
 
     /// Notes the shard that has joined to take its events.

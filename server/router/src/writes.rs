@@ -1,14 +1,14 @@
 //! Inserts, updates and deletes.
 //!
 //! - [`mod@write`] sends statements to a shard, and [`distribute`] to several
-//! - [`ordered`] inserts at several shards with one commit
+//! - [`ordered_insert`] inserts at several shards with one commit
 //! - [`statement_ids`] numbers them, so that a shard recognises a retry
 //! - [`predecessors`] recognises retries after a drop or a rename
 //! - [`expiry`] deletes expired documents
 
 mod distribute;
 mod expiry;
-mod ordered;
+mod ordered_insert;
 mod predecessors;
 mod recall;
 mod route;

@@ -167,6 +167,8 @@ pub enum IndexCommand {
     Drop(Vec<String>),
     /// Replaces options of the index with this name. They do not change its keys.
     Alter(String, Document),
+    /// Fails if that would, and changes nothing.
+    Try(String, Document),
     /// Forgets the leader's cached plan of a shape, or all.
     ClearPlans(Option<u64>),
     /// Adds an index filter at the leader, in place of one for the same shape.

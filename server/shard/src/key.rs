@@ -12,6 +12,7 @@ use millpond_bson::{Document, ObjectId, Timestamp, Type, ValueRef, compare, key}
 use millpond_query::{
     Code, Context, Error, Filter, KeyRange, Path, Result,
     filter::{Comparison, Node, Predicate},
+    index::Index,
 };
 use std::{collections::BTreeSet, ops::RangeInclusive};
 use xxhash_rust::xxh3::xxh3_64;
@@ -176,6 +177,21 @@ pub fn placement_key(shard_key: Option<&ShardKey>, document: &Document) -> Resul
         Some(shard_key) => Ok(shard_key.key_of(&shard_key.values(document)?)),
         None => Ok(key::encode(document.get("_id").unwrap_or(ValueRef::ObjectId(GENERATED)))),
     }
+}
+
+/// Fails for a unique index whose equal keys could be in different shards.
+pub fn check_shard_key(shard_key: Option<&Document>, index: &Index) -> Result<()> {
+    let Some(shard_key) = shard_key else { return Ok(()) };
+    let mut fields = index.pattern().iter().map(|(path, _)| path);
+    let leads = shard_key.iter().all(|(path, _)| fields.next() == Some(path));
+    if index.refuses_duplicates() && !(leads && index.option("collation").is_none()) {
+        let message = format!(
+            "a unique index of a sharded collection must begin with the fields of the shard key \
+             {shard_key}, and have no collation"
+        );
+        return Err(Error::new(Code::CANNOT_CREATE_INDEX, message));
+    }
+    Ok(())
 }
 
 /// Stands for the `_id` that a shard generates. All such documents go to the shard that owns it, so

@@ -110,6 +110,8 @@ pub struct Write {
     pub ordered: bool,
     /// The command's `let`.
     pub variables: Option<Document>,
+    /// The value of `$$NOW`, if several shards must agree on it.
+    pub now_ms: Option<i64>,
     /// Stores top-level timestamps of zero as they are (`bypassEmptyTsReplacement`).
     pub keep_empty_timestamps: bool,
     /// Makes the write retryable: each statement changes a document at most once.

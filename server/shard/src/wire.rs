@@ -66,7 +66,7 @@ proto_structs! {
     Request { 1: timeout_ms, 2: cluster_time, 3: membership, 4: operation, 6: knows_seal, 7: stale_ms_max }
     Write {
         1: ordered, 2: variables, 3: keep_empty_timestamps, 4: retry_id, 5: first_statement,
-        6: rules, 7: statements, 8: statement_ids,
+        6: rules, 7: statements, 8: statement_ids, 9: now_ms,
     }
     TransactionId { 1: session, 2: number }
     SessionId { 1: uuid, 2: user }
@@ -115,7 +115,7 @@ proto_enums! {
     IndexCommand {
         1 => List, 2 => Create(1: specs), 3 => Resume, 4 => Drop(1: names),
         5 => Alter(1: name, 2: options), 6 => ClearPlans(1: shape), 7 => SetFilter(1: filter),
-        8 => ClearFilters(1: shape),
+        8 => ClearFilters(1: shape), 9 => Try(1: name, 2: options),
     }
     ChangeKind {
         1 => Insert, 2 => Update, 3 => Replace, 4 => Delete, 5 => Ceiling, 6 => Indexes,

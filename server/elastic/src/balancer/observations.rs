@@ -10,6 +10,7 @@ use millpond_metadata::{
     catalog::{NewShard, Shard as CatalogShard},
 };
 use millpond_runtime::{GroupId, Nanos};
+use millpond_shard::CommitTime;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const MINUTE_NS: Nanos = 60_000_000_000;
@@ -45,6 +46,8 @@ pub(super) struct Observations {
     /// Why the last handover of a shard has failed, and until when that counts.
     failures: BTreeMap<GroupId, (String, Nanos)>,
     peaks: BTreeMap<GroupId, Peak>,
+    /// The time of the last round, in milliseconds since 1970.
+    pub(super) wall_ms: i64,
 }
 
 /// The reports on the replicas of one group, each with whether it is from the last round.
@@ -180,7 +183,8 @@ impl Observations {
                 map.zone_of(&shard.keys).and_then(|it| catalog.zones().get(&it.zone)).cloned();
             let shard = Shard {
                 topic_id: topic.topic_id,
-                is_changing: is_busy,
+                is_new: self.wall_ms - CommitTime(shard.birth.time).ms()
+                    < (REST_NS / 1_000_000) as i64,
                 obstacle: obstacle.clone().or(failure),
                 zone_border: inside.map(|(start, min)| NewShard {
                     start: start.clone(),

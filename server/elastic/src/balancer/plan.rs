@@ -226,47 +226,40 @@ impl<'a> Planner<'a> {
     /// Splits shards at the borders of zones. Then gives each zone the leaders of its shards, and as
     /// many replicas as it has nodes.
     fn enforce_zones(&mut self) {
-        let (view, why) = (self.view, "a part of it belongs to a zone");
-        for (at, group) in view.groups.iter().enumerate() {
-            let Some(shard) = group.shard.as_ref() else { continue };
-            if shard.is_changing
-                || group.is_moving()
-                || self.taken.contains(&at)
-                || self.is_changing(group)
-            {
+        for (at, group) in Vec::from_iter(self.free_groups()) {
+            let Some(shard) = group.shard.as_ref().filter(|_| !self.is_changing(group)) else {
                 continue;
-            } else if let Some(border) = shard.zone_border.clone() {
-                match &shard.obstacle {
+            };
+            if let Some(border) = shard.zone_border.clone() {
+                let why = "a part of it belongs to a zone";
+                match self.obstacle_to_handover(group) {
                     Some(obstacle) => {
                         self.decide(at, Action::Refuse, format!("{why}, but {obstacle}"))
                     }
                     None => self.decide(at, Action::SplitAt(border), why.into()),
                 }
-                continue;
-            }
-            let Some(&from) = group.nodes.iter().find(|node| !group.is_in_zone(**node)) else {
-                continue;
-            };
-            let is_free = |to: &&u64| view.nodes.contains_key(to) && self.suits(group, from, **to);
-            let to = group
-                .zone
-                .iter()
-                .flatten()
-                .filter(is_free)
-                .min_by_key(|to| self.accounts[to].weight);
-            let mut nodes = match to {
-                Some(&to) if self.can_receive(to) => replaced(group, from, to),
-                _ => group.nodes.clone(),
-            };
-            nodes.sort_by_key(|node| !group.is_in_zone(*node));
-            if nodes != group.nodes {
-                self.decide(
-                    at,
-                    Action::Reassign(nodes),
-                    format!("node {from} is outside its zone"),
-                );
+            } else if group.nodes.iter().any(|node| !group.is_in_zone(*node)) {
+                let nodes = self.nodes_in_zone(group);
+                if nodes != group.nodes {
+                    self.decide(at, Action::Reassign(nodes), "it belongs to a zone".into());
+                }
             }
         }
+    }
+
+    /// Returns the nodes of a group after those outside its zone are replaced, as far as they can be.
+    fn nodes_in_zone(&self, group: &Group) -> Vec<u64> {
+        let mut moved = group.clone();
+        for &from in group.nodes.iter().filter(|node| !group.is_in_zone(**node)) {
+            let members = group.zone.iter().flatten().filter(|to| self.view.nodes.contains_key(to));
+            let free =
+                members.filter(|to| self.suits(&moved, from, **to) && self.can_receive(**to));
+            if let Some(&to) = free.min_by_key(|to| self.accounts[to].weight) {
+                moved.nodes = replaced(&moved, from, to);
+            }
+        }
+        moved.nodes.sort_by_key(|node| !group.is_in_zone(*node));
+        moved.nodes
     }
 
     fn core_of(&self, node: u64, log_dir: u16) -> Core {
@@ -348,16 +341,20 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns why a shard cannot hand its keys over.
+    /// Returns why a shard is not split or merged for its load or size.
     fn obstacle(&self, group: &'a Group) -> Option<&'a str> {
-        let shard = group.shard.as_ref()?;
-        if !self.view.settings.splits {
-            Some("automatic splits are off")
-        } else if !group.nodes.iter().all(|node| self.has_room(*node, group)) {
-            Some("a disk has no room for the new shards")
-        } else {
-            shard.obstacle.as_deref()
-        }
+        let is_off = group.shard.is_some() && !self.view.settings.splits;
+        if is_off { Some("automatic splits are off") } else { self.obstacle_to_handover(group) }
+    }
+
+    fn obstacle_to_handover(&self, group: &'a Group) -> Option<&'a str> {
+        let has_room = group.nodes.iter().all(|node| self.has_room(*node, group));
+        group
+            .shard
+            .as_ref()?
+            .obstacle
+            .as_deref()
+            .or((!has_room).then_some("a disk has no room for the new shards"))
     }
 
     fn is_changing(&self, group: &Group) -> bool {
@@ -472,7 +469,10 @@ impl Relief<'_> {
                     || !planner.has_room(to, group)
                 {
                     continue;
-                } else if to == node && obstacle.is_none() {
+                } else if to == node
+                    && obstacle.is_none()
+                    && group.shard.as_ref().is_some_and(|it| !it.is_new)
+                {
                     offer(Action::ChangeCore(log_dir), own, HANDOVER_PENALTY);
                 }
                 if is_dominant && split_obstacle.is_none() && gained > 0.0 {

@@ -6,11 +6,11 @@ use super::{
     report::{self, Meter, Report},
     view::{Group, View},
 };
-use crate::{Elastic, Selector};
+use crate::{Elastic, Selector, handover::is_transient};
 use bytes::Bytes;
 use millpond_metadata::catalog::{META_GROUP, Namespace, ShardChange, ShardStep};
 use millpond_node::{Core, meta::Change};
-use millpond_router::{Caller, DocumentError, concurrent::try_join_all};
+use millpond_router::{Caller, concurrent::try_join_all};
 use millpond_runtime::{
     CoreId, GroupId, Nanos, NodeId, Rt, Runtime, SchedulingClass,
     rt::{timeout, to_next},
@@ -152,6 +152,7 @@ async fn round(core: &Rc<Core>) {
     let steps = {
         let (state, catalog) = (&mut *state.borrow_mut(), core.catalog.borrow());
         reports.into_iter().for_each(|(node, report)| state.observations.record(node, report, now));
+        state.observations.wall_ms = core.record_ms();
         state.view =
             state.observations.view(&catalog, catalog.log_dirs(core.identity.log_dirs), now);
         state.rounds += 1;
@@ -258,9 +259,15 @@ async fn begin(core: &Rc<Core>, group: Group, action: Action, entry: Entry) {
     } else if let Some(namespace) = namespace {
         let core = Rc::clone(core);
         core.rt.clone().spawn("change shards", SchedulingClass::Serve, async move {
-            let Err(error) = hand_over(&core, &namespace, number, &group, action).await else { return };
-            if matches!(&error, DocumentError::Failed(it) if it.code != millpond_query::Code::CONFLICTING_OPERATION_IN_PROGRESS) {
-                state.borrow_mut().observations.note_failure(group.id, error.to_string(), core.rt.mono());
+            let Err(error) = hand_over(&core, &namespace, number, &group, action).await else {
+                return;
+            };
+            if !is_transient(&error) {
+                state.borrow_mut().observations.note_failure(
+                    group.id,
+                    error.to_string(),
+                    core.rt.mono(),
+                );
             }
             state.borrow_mut().remember(failed(error.to_string()));
         });

@@ -61,8 +61,8 @@ pub(super) struct Group {
 pub(super) struct Shard {
     /// Identifies its collection, which has one handover at a time.
     pub(super) topic_id: u64,
-    /// Whether that has one under way.
-    pub(super) is_changing: bool,
+    /// Whether a handover has made it lately. It may then be split further, but is not copied as it is.
+    pub(super) is_new: bool,
     /// Why it cannot hand its keys over.
     pub(super) obstacle: Option<String>,
     /// The shard that would begin where a zone begins or ends within it.

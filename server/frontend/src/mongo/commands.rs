@@ -147,7 +147,7 @@ commands! {
     enableSharding | enablesharding => sharding::enable, User, [Admin, Writes];
     shardCollection | shardcollection => sharding::shard_collection, InHandler, [Admin, Writes];
     reshardCollection => sharding::reshard_collection, InHandler, [Admin, Writes];
-    updateZoneKeyRange => sharding::set_zone, InHandler, [Admin, Writes];
+    updateZoneKeyRange => sharding::set_zone, Cluster(Alter), [Admin, Writes];
     addShardToZone => sharding::add_to_zone, Cluster(Alter), [Admin, Writes];
     removeShardFromZone => sharding::remove_from_zone, Cluster(Alter), [Admin, Writes];
     balancerStatus => sharding::balancer_status, Cluster(Describe), [Admin];
@@ -156,7 +156,7 @@ commands! {
     configureBalancer => sharding::configure_balancer, Cluster(Alter), [Admin, Writes];
     split => sharding::split, InHandler, [Admin, Writes];
     mergeChunks => sharding::merge, InHandler, [Admin, Writes];
-    moveChunk | movechunk => sharding::relocate, InHandler, [Admin, Writes];
+    moveChunk | movechunk => sharding::relocate, Cluster(Alter), [Admin, Writes];
     listChunks => sharding::list_chunks, InHandler, [Admin];
     listRoutes => sharding::list_routes, InHandler, [Admin];
     listShards | listshards => sharding::list_shards, Cluster(Describe), [Admin];

@@ -10,10 +10,13 @@ use crate::{
     error::{DocumentError, Result},
     target::Target,
 };
-use millpond_bson::Document;
+use millpond_bson::{Document, doc, key::Direction};
 use millpond_metadata::catalog::{Namespace, regions::Mode};
-use millpond_query::{Code, Error, index::Index, plan::IndexFilter};
-use millpond_shard::indexes::{IndexCommand, IndexStatus};
+use millpond_query::{Code, Error, index::Index, plan::Hint, plan::IndexFilter};
+use millpond_shard::{
+    indexes::{IndexCommand, IndexStatus},
+    key::check_shard_key,
+};
 
 impl Indexes<'_> {
     /// Returns the indexes of a collection, without that on `_id`; `None` if it does not exist.
@@ -36,6 +39,29 @@ impl Indexes<'_> {
         Ok(None)
     }
 
+    /// Returns the sort that keeps the order of a hinted scan across shards, if the collection was split
+    /// without a shard key.
+    pub(crate) async fn order_of(self, target: &Target, hint: &Hint) -> Result<Option<Document>> {
+        let pattern = match hint {
+            _ if !target.is_sharded() || target.collection.sharding.is_some() => None,
+            Hint::Natural(direction) => {
+                (*direction == Direction::Descending).then(|| doc! {"_id": -1})
+            }
+            Hint::Pattern(pattern) => Some(pattern.clone()),
+            Hint::Name(name) => {
+                let all = self.command_first(target, IndexCommand::List).await?;
+                let named = all.iter().find(|index| name_of(index) == name);
+                named.and_then(|it| Some(it.spec.get("key")?.as_document()?.to_document()))
+            }
+        };
+        let is_sortable = |pattern: &Document| {
+            pattern.iter().all(|(path, kind)| {
+                matches!(kind.as_i32(), Some(1 | -1)) && !path.to_string().contains('$')
+            })
+        };
+        Ok(pattern.filter(is_sortable))
+    }
+
     /// Creates those of the indexes that a collection lacks, all or none, and waits until queries
     /// can use them. Writes go on meanwhile. Returns the numbers of indexes before and after.
     pub async fn create_indexes(
@@ -54,7 +80,7 @@ impl Indexes<'_> {
         }
         let specs = indexes.iter().map(|index| index.spec().clone()).collect();
         let created = self.command_all(&target, IndexCommand::Create(specs)).await;
-        if target.shards().len() > 1
+        if self.router.with_current_shards(&target).is_sharded()
             && matches!(&created, Err(DocumentError::Failed(error)) if !is_conflict(error))
         {
             let is_new = |index: &&Index| !before.iter().any(|old| name_of(old) == index.name());
@@ -84,7 +110,13 @@ impl Indexes<'_> {
         let target = self.existing(namespace).await?;
         let altered = index.with_options(&options)?;
         check_shard_key(shard_key_of(&target.collection).as_ref(), &altered)?;
+        let becomes_unique = altered.is_unique() && !index.is_unique();
         self.check_region(&target, &[altered])?;
+        if becomes_unique && target.is_sharded() {
+            // No shard may change if another has a duplicate.
+            self.command_all(&target, IndexCommand::Try(index.name().to_owned(), options.clone()))
+                .await?;
+        }
         let alter = IndexCommand::Alter(index.name().to_owned(), options);
         self.command_all(&target, alter).await.map(drop)
     }
@@ -216,25 +248,9 @@ fn add_up(mut sum: Vec<IndexStatus>, more: Vec<IndexStatus>) -> Vec<IndexStatus>
     sum
 }
 
-/// Fails for a unique index whose equal keys could be in different shards.
-pub fn check_shard_key(shard_key: Option<&Document>, index: &Index) -> Result<()> {
-    let Some(shard_key) = shard_key else { return Ok(()) };
-    let mut fields = index.pattern().iter().map(|(path, _)| path);
-    let leads = shard_key.iter().all(|(path, _)| fields.next() == Some(path));
-    if index.refuses_duplicates() && !(leads && index.option("collation").is_none()) {
-        let message = format!(
-            "a unique index of a sharded collection must begin with the fields of the shard key \
-             {shard_key}, and have no collation"
-        );
-        return Err(DocumentError::failed(Code::CANNOT_CREATE_INDEX, message));
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use millpond_bson::doc;
 
     #[test]
     fn index_that_a_shard_lacks_is_listed_as_not_ready() {

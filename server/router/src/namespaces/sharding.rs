@@ -13,7 +13,6 @@ use crate::{
     collection::{options_of, shard_key_of},
     cursors::List,
     error::{DocumentError, Result},
-    indexes::commands::check_shard_key,
     target::Target,
 };
 use bytes::Bytes;
@@ -23,7 +22,7 @@ use millpond_metadata::catalog::{
 };
 use millpond_query::{Code, Error as QueryError, index::Index};
 use millpond_runtime::Rt;
-use millpond_shard::{CommitTime, ReadConcern, call::Stats, key::ShardKey};
+use millpond_shard::{CommitTime, ReadConcern, call::Stats, key::ShardKey, key::check_shard_key};
 use std::sync::Arc;
 
 /// Limits of the default number of shards, which is that of the cluster's cores.

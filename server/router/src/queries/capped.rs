@@ -44,7 +44,15 @@ impl Query {
 
     /// Keeps the cursor open at the end of its capped collection.
     pub(super) fn tail(&mut self, awaits_data: bool) -> Result<()> {
-        let Input::Shard(position) = &mut self.cursor.input else { return Ok(()) };
+        let refusal = || {
+            let message = "a tailable cursor reads a capped collection forward, without a snapshot";
+            DocumentError::failed(Code::BAD_VALUE, message)
+        };
+        let position = match &mut self.cursor.input {
+            Input::Shard(position) => position,
+            Input::Shards(_) => return Err(refusal()),
+            _ => return Ok(()),
+        };
         let options = options_of(&position.collection);
         if position.collection.namespace.as_str() != self.namespace
             || options.contains_key("timeseries")
@@ -56,8 +64,7 @@ impl Query {
             || self.cursor.snapshot.is_some()
             || position.is_reversed()
         {
-            let message = "a tailable cursor reads a capped collection forward, without a snapshot";
-            return Err(DocumentError::failed(Code::BAD_VALUE, message));
+            return Err(refusal());
         }
         if self.plan.access != Access::IdLookup {
             position.set_order(Order::Tail);

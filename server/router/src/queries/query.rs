@@ -198,10 +198,22 @@ impl Queries<'_> {
             return Ok(self.scan(name, target, vec![range], None, options));
         }
         let natural = natural_order(&find.sort);
+        let hinted = match (&target, &options.hints.hint) {
+            (Some(target), Some(hint @ (Hint::Name(_) | Hint::Pattern(_))))
+                if find.sort.is_empty() =>
+            {
+                Box::pin(self.indexes().order_of(target, hint)).await?
+            }
+            _ => None,
+        };
         // The copies keep the cursor from holding on to the whole request.
         let find = Find {
             filter: find.filter.detach(),
-            sort: if natural.is_some() { Document::new() } else { find.sort.detach() },
+            sort: if natural.is_some() {
+                Document::new()
+            } else {
+                hinted.unwrap_or_else(|| find.sort.detach())
+            },
             projection: find.projection.detach(),
             ..*find
         };

@@ -26,7 +26,7 @@ use millpond_shard::{
         no_such_transaction,
     },
 };
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
 /// How long a shard certainly remembers a commit: the shortest history of its log.
@@ -35,6 +35,8 @@ const REMEMBERED_MS: i64 = 10 * 60_000;
 const COMMIT_POLL: Duration = Duration::from_millis(5);
 /// How long a shard waits for a router to confirm that a transaction is still open.
 const ROUTER_WITHIN: Duration = Duration::from_secs(1);
+/// How long a response waits for [`Effects::awaits_changes`].
+const CHANGES_WAIT: Duration = Duration::from_secs(5);
 
 impl Transactions<'_> {
     /// Commits a transaction, and returns its commit time. It can be repeated, on any node.
@@ -305,6 +307,7 @@ impl Router {
         };
         let (documents, after) = (Transactions::new(&self, &caller), effects.view.time);
         let publisher = (!effects.events.is_empty()).then(|| self.take_publisher());
+        let awaits_changes = effects.awaits_changes || self.shares_partition(&effects.participants);
         let (manifest, _memory) = self.manifest_of(id, effects, publisher);
         let (shards, has_one_part) = (manifest.participants.clone(), manifest.has_one_part());
         if shards.is_empty() {
@@ -331,12 +334,32 @@ impl Router {
             }
         };
         self.cluster().observe_cluster_time(time);
-        report(Ok(time));
         let is_complete = matches!(decision, Decision::Committed(_)) && has_one_part;
+        let respond = async {
+            if awaits_changes && !is_complete {
+                let ids = shards.iter().filter_map(|group| documents.shard_of(*group));
+                // That also moves the clock past them. The transaction has committed in any case.
+                let _ =
+                    timeout(&self.rt, CHANGES_WAIT, Box::pin(documents.shards().common_time(ids)))
+                        .await;
+            }
+            report(Ok(time));
+        };
+        let complete =
+            async { !is_complete && documents.complete(id, &shards, &decision).await.is_ok() };
         // After a failure the shards complete the transaction, which may still need its publisher.
-        if !is_complete && documents.complete(id, &shards, &decision).await.is_ok() {
+        if zip(respond, complete).await.1 {
             self.publishers.borrow_mut().extend(publisher.and_then(Publisher::next));
         }
+    }
+
+    /// Whether two shards belong to one partition. Before its split, their changes would have been in its
+    /// log by the time of the response.
+    fn shares_partition(&self, shards: &[GroupId]) -> bool {
+        let (catalog, mut seen) = (self.catalog.borrow(), BTreeSet::new());
+        let split =
+            shards.iter().filter_map(|it| catalog.shard_of(*it)).filter(|it| !it.1.is_partition());
+        split.into_iter().any(|(topic, shard)| !seen.insert((topic.topic_id, shard.partition)))
     }
 
     fn take_publisher(&self) -> Publisher {

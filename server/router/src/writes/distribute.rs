@@ -42,11 +42,9 @@ impl Writes<'_> {
         target: Target,
         write: &Write,
     ) -> Result<Option<Written>> {
-        let router = self.router;
-        let mut context = router
-            .evaluator()
-            .context(write, router.cluster().record_ms(), router.cluster().cluster_time())
-            .await?;
+        let (router, now_ms) = (self.router, self.cluster().record_ms());
+        let mut context =
+            router.evaluator().context(write, now_ms, router.cluster().cluster_time()).await?;
         if write.has_text() {
             context = context
                 .with_search_indexes(Some(self.indexes().search_indexes(Some(&target)).await?));
@@ -56,7 +54,7 @@ impl Writes<'_> {
             target,
             selector: Selector { router, write, context },
             write,
-            template: Write { statements: Vec::new(), ..write.clone() },
+            template: Write { statements: Vec::new(), now_ms: Some(now_ms), ..write.clone() },
             ids: StatementIds::new(write),
             round: BTreeMap::new(),
             outcomes: vec![None; write.statements.len()],
@@ -264,44 +262,42 @@ impl Rounds<'_> {
         self.send_each(position, vec![(to, modify)]).await?.pop().flatten().ok_or(Halt::Moved)
     }
 
-    /// Executes a statement once for each key of its shards, whichever shard has that by then.
+    /// Executes a statement once for each key of its shards, whichever shard has that by then. Without a
+    /// shard key they take turns, so that it meets the documents and ends as in a whole collection.
     async fn change_all(&mut self, position: usize, spread: Spread) -> Result<Outcome, Halt> {
         let (update, mut sum) = (without_upsert(&spread.modify), Outcome::default());
         let keys_of = |to: &Address| self.target.collection.shards.keys_of(to.shard.number);
         let mut left = Vec::from_iter(spread.shards.iter().map(|to| (*to, keys_of(to), false)));
-        while !left.is_empty() {
+        let at_once = if update.shard_key.is_none() { 1 } else { usize::MAX };
+        while !left.is_empty() && sum.error.is_none() {
             let request = |(to, Keys { start, end }, is_part): &(Address, Keys, bool)| {
                 let within = is_part.then(|| KeyRange { start: start.to_vec(), end: end.to_vec() });
                 (*to, Modify { within, ..update.clone() })
             };
-            let outcomes = self.send_each(position, left.iter().map(request).collect()).await?;
-            let current = self.docs.router.with_current_shards(&self.target);
-            if current.collection.shard_key() != self.target.collection.shard_key()
-                && outcomes.contains(&None)
-            {
-                if sum.count == 0 && outcomes.iter().flatten().all(|it| it.count == 0) {
-                    return Err(Halt::Moved);
-                }
-                let why =
-                    "the collection got another shard key while the statement was running".into();
-                return Err(DocumentError::Unavailable { why, maybe_applied: true }.into());
-            }
-            for ((_, keys, _), outcome) in mem::take(&mut left).into_iter().zip(outcomes) {
+            let sent = Vec::from_iter(left.drain(..at_once.min(left.len())));
+            let outcomes = self.send_each(position, sent.iter().map(request).collect()).await?;
+            let (current, mut moved) =
+                (self.docs.router.with_current_shards(&self.target), Vec::new());
+            for ((_, keys, _), outcome) in sent.into_iter().zip(outcomes) {
                 let Some(Outcome { count, modified, error, .. }) = outcome else {
-                    left.extend(current.collection.shards.owners_of(&keys.start, &keys.end).map(
-                        |it| {
-                            (
-                                Address::of_owner(current.topic_id, it.number),
-                                it.keys.within(&keys),
-                                true,
-                            )
-                        },
-                    ));
+                    let owners = current.collection.shards.owners_of(&keys.start, &keys.end);
+                    let address = |number| Address::of_owner(current.topic_id, number);
+                    moved
+                        .extend(owners.map(|it| (address(it.number), it.keys.within(&keys), true)));
                     continue;
                 };
                 (sum.count, sum.modified) = (sum.count + count, sum.modified + modified);
                 sum.error = sum.error.or(error);
             }
+            if !moved.is_empty()
+                && current.collection.shard_key() != self.target.collection.shard_key()
+            {
+                let why =
+                    "the collection got another shard key while the statement was running".into();
+                let partly = DocumentError::Unavailable { why, maybe_applied: true };
+                return Err(if sum.count == 0 { Halt::Moved } else { partly.into() });
+            }
+            left.splice(..0, moved);
         }
         match spread.home.filter(|_| sum.count == 0 && sum.error.is_none()) {
             Some(home) => self.send_one(position, home, spread.modify).await,
@@ -311,7 +307,10 @@ impl Rounds<'_> {
 
     /// Probes the shards, and executes the statement at the one with the best match. Starts again
     /// if another write has taken that match. [`millpond_shard::ballot`] explains retries.
-    async fn change_best(&mut self, position: usize, spread: Spread) -> Result<Outcome, Halt> {
+    async fn change_best(&mut self, position: usize, mut spread: Spread) -> Result<Outcome, Halt> {
+        if let (None, Some(hint)) = (&spread.modify.sort, &spread.modify.hint) {
+            spread.modify.sort = self.docs.indexes().order_of(&self.target, hint).await?;
+        }
         let (router, mut retries) = (self.docs.router, Retries::default());
         let (update, mut outbid_at) = (without_upsert(&spread.modify), CommitTime::default());
         let mut may_repeat_upsert = self.docs.caller.transaction.is_none();

@@ -104,6 +104,8 @@ pub trait Host {
     fn tenure(&self, group: GroupId) -> Option<Tenure>;
     /// What the local catalog says of the shard itself.
     fn life(&self, group: GroupId) -> Life;
+    /// The pattern of the key that places the documents of a shard's collection, if it has one.
+    fn shard_key(&self, group: GroupId) -> Option<Document>;
     /// Sends a probe to all other shards of a shard's collection.
     fn probe_others(
         &self,

@@ -23,6 +23,7 @@ use millpond_shard::{
     ErrorKind, Response,
     indexes::Definition,
     indexes::{Definitions, IndexCommand, IndexList, IndexStatus, Phase},
+    key::check_shard_key,
 };
 use std::{
     collections::BTreeMap,
@@ -54,7 +55,8 @@ pub(crate) async fn execute(shard: &Execution<'_>, command: IndexCommand) -> Res
             })
             .await?;
         }
-        IndexCommand::Alter(name, options) => alter(shard, &name, &options).await?,
+        IndexCommand::Alter(name, options) => alter(shard, &name, &options, false).await?,
+        IndexCommand::Try(name, options) => alter(shard, &name, &options, true).await?,
         IndexCommand::ClearPlans(shape) => plans.borrow_mut().clear(shape),
         IndexCommand::SetFilter(filter) => plans.borrow_mut().set_filter(filter)?,
         IndexCommand::ClearFilters(shape) => plans.borrow_mut().clear_filters(shape),
@@ -93,6 +95,9 @@ async fn edit<T>(
         let set = shard.indexes_for_write().await?;
         let mut definitions = set.definitions.clone();
         let output = change(&mut definitions)?;
+        // The router may have checked them against an earlier shard key.
+        let shard_key = shard.host.shard_key(shard.partition.group);
+        definitions.all.iter().try_for_each(|it| check_shard_key(shard_key.as_ref(), &it.index))?;
         let record = definitions.encode();
         if record == set.definitions.encode() {
             return Ok(output);
@@ -238,7 +243,12 @@ async fn taken_elsewhere(
     Ok(None)
 }
 
-async fn alter(shard: &Execution<'_>, name: &str, options: &Document) -> Result<()> {
+async fn alter(
+    shard: &Execution<'_>,
+    name: &str,
+    options: &Document,
+    is_dry_run: bool,
+) -> Result<()> {
     let not_found = || Error::new(Code::INDEX_NOT_FOUND, format!("no ready index is named {name}"));
     let set = shard.indexes_for_write().await?;
     let ready = set.definitions.all.iter().filter(|definition| definition.phase == Phase::Ready);
@@ -256,7 +266,11 @@ async fn alter(shard: &Execution<'_>, name: &str, options: &Document) -> Result<
             other => other,
         })?;
     }
-    if let Some((_, tree)) = set.get(old.id).filter(|_| new.is_hidden() != old.index.is_hidden()) {
+    if is_dry_run {
+        return Ok(());
+    } else if let Some((_, tree)) =
+        set.get(old.id).filter(|_| new.is_hidden() != old.index.is_hidden())
+    {
         tree.reset_accesses();
     }
     edit(shard, |indexes| {

@@ -170,8 +170,8 @@ impl<'a> Writer<'a> {
         if self.rules.cap().is_some() {
             _capped = leader.locks().lock(Resource::Capped).await;
         }
-        let mut context =
-            shard.evaluator.context(write, shard.host.now_ms(), self.next_time()?).await?;
+        let now_ms = write.now_ms.unwrap_or_else(|| shard.host.now_ms());
+        let mut context = shard.evaluator.context(write, now_ms, self.next_time()?).await?;
         if write.has_text() {
             context = context.with_search_indexes(Some(shard.search_indexes().await?));
         }
@@ -458,7 +458,12 @@ impl<'a> Writer<'a> {
         key: &Bytes,
     ) -> Result<Result<Found, Blocked>> {
         let (shard, pool) = (self.shard, &self.shard.resources.pending);
-        let (version, _document) = isolation::begin_change(shard, key).await?;
+        // A probe does not wait for a document that the statement may never choose.
+        let (version, _document) =
+            match self.outcome.offer.is_some() && shard.membership.get().is_none() {
+                true => (shard.newest(key).await?, None),
+                false => isolation::begin_change(shard, key).await?,
+            };
         let Some(entry) = version else { return Ok(Ok(Found::Nothing)) };
         // The bytes of a document must not stay in memory without a permit. If the change is larger
         // than expected and the pool is empty, both versions are dropped during the wait.

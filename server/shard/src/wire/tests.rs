@@ -90,6 +90,7 @@ fn requests_round_trip() {
     let modify = Modify { returns: Some(Image::After), ..Modify::new(doc! { "a": 2 }, action) };
     let write = Write {
         keep_empty_timestamps: true,
+        now_ms: Some(3),
         statements: vec![Statement::Insert(doc! { "_id": 1 }), modify.into()],
         retry_id: Some(TransactionId { session: SessionId::default(), number: 7 }),
         ..Write::default()

@@ -98,6 +98,10 @@ def commands():
             list(it.aggregate([{"$group": {"_id": "$g", "n": {"$sum": "$k"}}}, {"$sort": {"_id": 1}}])),
             it.count_documents({"$text": {"$search": "w3"}}),
             sorted(it.distinct("g")),
+            list(it.find().hint("k_1").min([("k", 40)]).limit(9)),
+            it.find_one_and_update({"g": 1}, {"$set": {"last": 1}}, hint=[("$natural", -1)]),
+            it.update_many({}, [{"$set": {"now": "$$NOW"}}]).matched_count and len(it.distinct("now")),
+            it.update_many({}, {"$unset": {"now": 1}}).modified_count,
             it.estimated_document_count(),
             [index["name"] for index in it.list_indexes()],
             list(it.find()),
@@ -153,8 +157,13 @@ def unique_indexes():
     with fails(11000):
         users.create_index("nick", unique=True)
     assert set(users.index_information()) == {"_id_", "mail_1"}
+    users.create_index("nick", sparse=True)
+    CLIENT.site.command("collMod", "users", index={"name": "nick_1", "prepareUnique": True})
+    with fails(359):
+        CLIENT.site.command("collMod", "users", index={"name": "nick_1", "unique": True})
     users.delete_one({"_id": 999})
-    users.create_index("nick", unique=True, sparse=True)
+    CLIENT.site.command("collMod", "users", index={"name": "nick_1", "unique": True})
+    assert users.update_many({}, {"$inc": {"nick": -1}}).modified_count == 999
     with fails(11000):
         users.update_one({"_id": 1}, {"$set": {"nick": 700}})
     batch = [{"_id": 2000 + n, "mail": mail} for n, mail in enumerate(["a", "5@x", "b", "a"])]

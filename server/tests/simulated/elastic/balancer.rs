@@ -185,7 +185,8 @@ fn lost_node_is_replaced_and_zones_are_filled() {
         let bounds = [doc! {"_id": 1}, doc! {"_id": 1_i64 << 34}];
         Elastic { core, caller, namespace: &namespace() }.set_zone(bounds, Some("east")).await
     });
-    cluster.nodes.run_for(MINUTE);
+    // The repaired shard rests first.
+    cluster.nodes.run_for(10 * MINUTE);
     let placement = cluster.placement();
     assert!(
         matches!(&placement[..], [_, zoned, _] if zoned[..2].iter().all(|it| *it >= 4)),
