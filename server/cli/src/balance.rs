@@ -66,7 +66,7 @@ impl Balance {
         };
         let command =
             Document::from_iter(command.into_iter().filter(|(_, it)| it.as_null().is_none()));
-        let mut status = client.run_command("admin", command).await?;
+        let mut status = crate::shards::command(client, command).await?;
         if out.json {
             status.remove("$clusterTime");
             status.remove("operationTime");

@@ -111,14 +111,18 @@ impl Move {
         let mut command = doc! {"moveChunk": self.name.to_string(), "chunk": self.shard};
         command.extend(self.node.map(|id| ("to".to_owned(), format!("node{id}").into())));
         command.extend(self.core.map(|core| ("core".to_owned(), i32::from(core).into())));
-        change(client, &self.name, command, out).await
+        change(client, &self.name, command, out).await?;
+        if self.core.is_none() {
+            out.note("the move goes on in the background: see `millpond cluster balance plan`");
+        }
+        Ok(())
     }
 }
 
-async fn command(client: &Client, command: Document) -> Result<Document> {
+pub(crate) async fn command(client: &Client, command: Document) -> Result<Document> {
     client.run_command("admin", command).await.map_err(|error| match &error {
         Error::Command { message, .. } if !error.is_retryable() => {
-            Fail::new(message.clone(), "see `millpond collection shards`, and the command's --help")
+            Fail::new(message.clone(), "see the command's --help")
         }
         _ => error.into(),
     })
@@ -149,6 +153,7 @@ enum Listing {
 
 async fn show(client: &Client, name: &Namespace, listing: Listing, out: &mut Out) -> Result {
     let (listed, mut rows) = (list(client, name).await?, Vec::new());
+    let key = listed.get_document("key").map(to_json).unwrap_or_default();
     let last = documents_in(listed.clone(), "handovers").into_iter().last();
     for shard in documents_in(listed, "chunks") {
         if listing == Listing::Serving && !is_serving(&shard) {
@@ -172,12 +177,17 @@ async fn show(client: &Client, name: &Namespace, listing: Listing, out: &mut Out
             ["number", "state", "leader", "core"].map(|it| text(&json[it]));
         let count = json["count"].as_u64().map_or_else(|| "?".into(), |it| it.to_string());
         let size = json["size"].as_u64().map_or_else(|| "?".into(), |it| Size(it).to_string());
-        rows.push(vec![number, state, bound("min"), bound("max"), leader, core, count, size]);
+        let zone = json["zone"].as_str().unwrap_or_default().to_owned();
+        rows.push(vec![number, state, bound("min"), bound("max"), leader, core, count, size, zone]);
     }
     if out.json {
         return Ok(());
     }
-    out.table(&["SHARD", "STATE", "FROM", "TO", "NODE", "CORE", "DOCUMENTS", "SIZE"], &rows)?;
+    out.table(
+        &["SHARD", "STATE", "FROM", "TO", "NODE", "CORE", "DOCUMENTS", "SIZE", "ZONE"],
+        &rows,
+    )?;
+    out.note(format!("the shards are divided by {key}"));
     if let Some(why) = last.as_ref().and_then(|it| it.get_str("failure").ok()) {
         out.note(format!("the last change was undone: {why}"));
     }

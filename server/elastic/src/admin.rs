@@ -18,7 +18,10 @@ use millpond_metadata::{
 };
 use millpond_node::Core;
 use millpond_query::{Code, index::Index};
-use millpond_router::{Caller, DocumentError, Result, concurrent::try_join_all, shard_key_of};
+use millpond_router::{
+    Caller, DocumentError, PROJECTION_OPTION, Result, concurrent::try_join_all, options_of,
+    shard_key_of,
+};
 use millpond_runtime::{GroupId, LocalBoxFuture, Rt};
 use millpond_shard::{
     CommitTime, ReadConcern, ShardId, call::Stats, key::GENERATED, key::ShardKey,
@@ -159,7 +162,9 @@ impl<'a> Elastic<'a> {
             let (parsed, is_by_id) =
                 (ShardKey::parse(pattern)?, pattern.as_bytes() == Sharding::BY_ID);
             check_options(&found.collection)?;
-            if is_by_id && found.shard_key.is_none() {
+            if options_of(&found.collection).contains_key(PROJECTION_OPTION) {
+                return Err(refuse("a projection must be able to change every field"));
+            } else if is_by_id && found.shard_key.is_none() {
                 return self.change(&found, ShardStep::KeyById).await;
             }
             let index = namespaces.index_shard_key(self.namespace, pattern, is_unique);
@@ -311,6 +316,11 @@ impl<'a> Elastic<'a> {
             reply.append("ns", self.namespace.as_str());
             reply.append("key", shard_key_of(&found.collection).unwrap_or_else(|| doc! {"_id": 1}));
             reply.append("chunks", shards).append("handovers", Array::from_iter(outcomes));
+            let key_since = Some(map.key_changed_at()).filter(|time| *time > 0);
+            reply.append_some(
+                "keySince",
+                key_since.map(|it| ValueRef::DateTime(CommitTime(it).ms())),
+            );
             reply.append_some("handingOver", map.handover().map(|it| numbers(&it.sources)));
             Ok(reply.finish())
         })
@@ -327,6 +337,7 @@ impl<'a> Elastic<'a> {
         let totals = stats.ok().flatten().map(|(totals, _)| totals);
         let state = match shard.seal {
             _ if shard.is_filling => "filling",
+            Some(_) if shard.faded_ms.is_some() => "faded",
             Some(_) => "sealed",
             None => "serving",
         };

@@ -139,9 +139,7 @@ impl<'a> Copier<'a> {
             let own = self.indexes_of(number).await?;
             let first = indexes.get_or_insert_with(|| own.clone());
             if first.len() != own.len() || !own.iter().all(|spec| first.contains(spec)) {
-                return Err(refuse(
-                    "they have different indexes: repeat the last command on these",
-                ));
+                return Err(indexes_changed());
             }
         }
         let indexes = indexes.filter(|all| !all.is_empty()).map(Transfer::Indexes);
@@ -316,6 +314,6 @@ fn transfer_of(change: Change) -> Result<Option<Transfer>> {
 }
 
 fn indexes_changed() -> DocumentError {
-    let why = "an index of the collection is being built, changed or dropped".into();
+    let why = "an index of the collection is being built, changed or dropped, or only some shards have it".into();
     DocumentError::Unavailable { why, maybe_applied: false }
 }

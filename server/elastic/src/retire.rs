@@ -19,23 +19,21 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Retires a sealed shard, and those before it, once it is due. Ends when this core no longer leads it.
 pub(crate) async fn run(core: Rc<Core>, partition: Rc<Partition>) {
-    // A new leader waits again, because the catalog does not say when a shard has faded.
-    let mut faded_at = None;
     while partition.serves().is_ok() && !core.lifecycle.is_stopping() {
         let sealed = core.catalog.borrow().shard_of(partition.group).and_then(|(topic, shard)| {
             let seal =
                 shard.seal.filter(|_| topic.shards().is_some_and(|it| !it.is_retired(shard)))?;
-            let has_faded = topic.shards()?.faded_until() >= seal.time;
-            Some((topic.topic_id, seal.time, has_faded, topic.settings.documents?.history_ms))
+            Some((topic.topic_id, seal.time, shard.faded_ms, topic.settings.documents?.history_ms))
         });
-        let Some((topic_id, time, has_faded, history_ms)) = sealed else { return };
-        let (now_ms, history_ms) = (core.clock.expiry_ms(), history_ms.min(i64::MAX as u64) as i64);
-        faded_at = faded_at.or(now_ms.filter(|_| has_faded));
-        let (step, since_ms, kept_ms) = match faded_at {
-            Some(since_ms) => (ShardStep::Retire(time), since_ms, history_ms.min(FADED_MS)),
-            None => (ShardStep::Fade(time), CommitTime(time).ms(), history_ms),
+        let Some((topic_id, time, faded_ms, history_ms)) = sealed else { return };
+        let (now_ms, history_ms) =
+            (core.clock.expiry_ms().unwrap_or(0), history_ms.min(i64::MAX as u64) as i64);
+        let (step, age_ms, kept_ms) = match faded_ms {
+            Some(since_ms) => {
+                (ShardStep::Retire(time), now_ms - since_ms, history_ms.min(FADED_MS))
+            }
+            None => (ShardStep::Fade(time, now_ms), now_ms - CommitTime(time).ms(), history_ms),
         };
-        let age_ms = now_ms.map_or(0, |now_ms| now_ms - since_ms);
         let may_end = age_ms >= HISTORY_MS_MIN && partition.hold.get() == Hold::None;
         if may_end && (age_ms >= kept_ms || is_disk_short(&core).await) {
             let change = ShardChange { topic_id, step };

@@ -63,6 +63,8 @@ struct Sequencer<'a> {
     /// Requests of readers, each with the time of the last change that it needs.
     requests: VecDeque<(u64, Option<CommitTime>)>,
     active_until: Nanos,
+    /// Whether the last round has read or ordered any change. A prepared transaction can prevent that.
+    has_advanced: bool,
     /// The next pause, unless changes are found.
     idle: Duration,
 }
@@ -82,6 +84,7 @@ impl<'a> Sequencer<'a> {
             ordered,
             requests: VecDeque::new(),
             active_until: 0,
+            has_advanced: false,
             idle: Duration::ZERO,
         })
     }
@@ -109,20 +112,22 @@ impl<'a> Sequencer<'a> {
             ))
         };
         let reads = self.merge.requests(request.is_some()).into_iter().map(read);
+        self.has_advanced = false;
         for (number, page) in try_join_all(&core.rt, reads).await? {
+            self.has_advanced |= page.has_more || !page.changes.is_empty();
             self.merge.push(number, page);
         }
         self.follow()?;
-        if self.merge.goal().is_some() {
-            self.idle = Duration::ZERO;
-        }
         let goal = self.merge.goal();
         self.requests.extend(request.filter(|_| self.merge.has_read_all()).map(|it| (it, goal)));
         while let Some((runs, time)) = self.merge.pop() {
             let shard =
                 core.shards.begin(core, self.partition.group).await.map_err(ShardError::from)?;
             order::append(&shard, self.ordered, &runs, time).await.map_err(ShardError::from)?;
-            self.ordered = Some(time);
+            (self.ordered, self.has_advanced) = (Some(time), true);
+        }
+        if self.has_advanced {
+            self.idle = Duration::ZERO;
         }
         while let Some((number, _)) = self.requests.pop_front_if(|it| it.1 <= self.ordered) {
             demand.serve(number);
@@ -139,11 +144,11 @@ impl<'a> Sequencer<'a> {
         let is_active = rt.mono() < self.active_until;
         demand.set_active(is_active);
         let is_urgent = demand.open_request().is_some() || is_active && self.merge.goal().is_some();
-        if is_urgent || !self.merge.has_read_all() {
+        if self.has_advanced && (is_urgent || !self.merge.has_read_all()) {
             return rt.yield_if_needed().await;
         }
         let (shortest, longest) =
-            if is_active { (POLL_MIN, POLL_MAX) } else { (DORMANT_MIN, DORMANT_MAX) };
+            if is_active || is_urgent { (POLL_MIN, POLL_MAX) } else { (DORMANT_MIN, DORMANT_MAX) };
         self.idle = (self.idle * 3 / 2).clamp(shortest, longest);
         let for_shards = Duration::from_micros(250) * self.merge.shards() as u32;
         or(rt.sleep(self.idle.max(for_shards)), demand.wanted()).await;

@@ -23,11 +23,7 @@ use millpond_shard::{
     record::{Change, ChangeKind},
 };
 use millpond_wire::messages::{Code, Failure};
-use std::{
-    collections::BTreeSet,
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, collections::BTreeSet, ops::Range, sync::Arc};
 
 /// Size of one read of order records. It names far more bytes of changes.
 const ORDER_BYTES: usize = 32 << 10;
@@ -130,7 +126,8 @@ async fn resolve(
     let (topic_id, map) = shard_map(core, &caller, partition, pieces.iter().map(|it| it.1)).await?;
     let mut sources = BTreeMap::<u32, Source>::new();
     for (_, run, _) in &pieces {
-        sources.entry(run.shard).or_default().end = run.first.plus(run.count);
+        let source = sources.entry(run.shard).or_default();
+        source.end = source.end.max(run.first.plus(run.count));
     }
     let share = (bytes_max / sources.len().max(1)).max(SHARD_BYTES_MIN);
     let mut output =
@@ -153,14 +150,17 @@ async fn resolve(
         let source = sources.entry(run.shard).or_default();
         source.copies_end = if is_copy { Offset(shard.birth.offset) } else { Offset(0) };
         let id = ShardId { topic_id, number: run.shard };
+        let mut left = run.first..run.first.plus(run.count);
         loop {
-            let record = match source.next(core, &caller, id, run, share).await {
+            let record = match source.first_of(core, &caller, id, left.clone(), share).await {
                 Ok(Some(record)) => record,
                 Ok(None) => break,
                 Err(error) if output.read.next == from => return Err(error),
                 Err(_) => return Ok(output.finish()),
             };
-            let change = Change::decode(&record).map_err(damaged)?;
+            let mut change = Change::decode(&record).map_err(damaged)?;
+            // The timestamps of the partition then ascend.
+            (change.time, left.start) = (change.commit_time(), Offset(record.offset + 1));
             if change.bytes_max() > output.room && output.read.next > from {
                 return Ok(output.finish());
             }
@@ -188,7 +188,7 @@ fn is_hidden(map: &ShardMap, shard: &Shard, run: Run) -> bool {
 }
 
 fn has_faded(map: &ShardMap, shard: &Shard) -> bool {
-    shard.seal.is_some_and(|seal| seal.time <= map.faded_until())
+    shard.faded_ms.is_some() || map.is_retired(shard)
 }
 
 /// Returns the topic id and a shard map that is recent enough for some runs. A consumer may have
@@ -218,9 +218,9 @@ async fn shard_map(
 /// The records of one shard that a read needs.
 #[derive(Default)]
 struct Source {
-    /// The records before `next` that were not returned yet.
-    loaded: VecDeque<Record>,
-    next: Offset,
+    /// The last page of its log, and the offsets that this covers.
+    loaded: Vec<Record>,
+    covered: Range<Offset>,
     /// The end of its last run.
     end: Offset,
     /// The end of its copies while these are read, and those of the loaded ones that are out of date.
@@ -229,32 +229,34 @@ struct Source {
 }
 
 impl Source {
-    /// Returns the next record of a run. The runs ascend.
-    async fn next(
+    /// Returns the first record with any of some offsets.
+    async fn first_of(
         &mut self,
         core: &Core,
         caller: &Caller,
         shard: ShardId,
-        run: Run,
+        Range { start: mut from, end }: Range<Offset>,
         bytes_max: usize,
     ) -> Result<Option<Record>, NodeError> {
-        let end = run.first.plus(run.count);
-        loop {
-            while self.loaded.pop_front_if(|it| it.offset < run.first.0).is_some() {}
-            if !self.loaded.is_empty() || self.next >= end {
-                return Ok(self.loaded.pop_front_if(|it| it.offset < end.0));
+        while from < end {
+            if self.covered.contains(&from) {
+                match self.loaded.get(self.loaded.partition_point(|it| it.offset < from.0)) {
+                    Some(record) => return Ok((record.offset < end.0).then(|| record.clone())),
+                    None => from = self.covered.end,
+                }
+                continue;
             }
-            let from = self.next.max(run.first);
             let (bytes_max, copies_end) = (bytes_max as u32, self.copies_end);
             let request = ReadLog { from, end: self.end, bytes_max, copies_end };
             let page = core.documents(caller).shards().at_shard(shard, &request).await;
             let page = page.map_err(unavailable)?.filter(|page| page.next > from);
             let page = page.ok_or_else(|| unavailable("it was renamed, dropped or retired"))?;
-            for batch in &page.batches {
-                self.loaded.extend(records_of(batch)?.into_iter().filter(|it| it.offset >= from.0));
-            }
-            (self.next, self.replaced) = (page.next, page.replaced.iter().map(|it| it.0).collect());
+            self.loaded =
+                page.batches.iter().map(records_of).collect::<Result<Vec<_>, _>>()?.concat();
+            (self.covered, self.replaced) =
+                (from..page.next, page.replaced.iter().map(|it| it.0).collect());
         }
+        Ok(None)
     }
 }
 

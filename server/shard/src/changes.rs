@@ -22,17 +22,12 @@ impl Changed {
     #[must_use]
     pub fn of(offset: Offset, change: &Change) -> Self {
         let document = change.document.as_ref().or(change.deleted_id.as_ref());
-        let mut closed = change.backlog.closed(change.time);
-        if let Some(committed) = change.committed.filter(|_| change.kind.changes_document()) {
-            // Further changes of the transaction may follow, with the same time.
-            closed = closed.min(committed.time.previous());
-        }
         let provenance = change.provenance.as_deref();
         Self {
             offset,
             time: change.commit_time(),
             logged: change.time,
-            closed,
+            closed: change.closed(),
             // A transaction that executes a retryable write is not the client's.
             transaction: change
                 .committed

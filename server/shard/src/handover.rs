@@ -73,10 +73,10 @@ pub struct LogPage {
     pub replaced: Vec<Offset>,
 }
 
-/// Lists when the next changes of documents were logged.
+/// Lists when the next changes of documents were committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadTimes {
-    /// Changes that were logged up to this time are left out.
+    /// Changes that were committed up to this time are left out.
     pub after: CommitTime,
     /// [`Times::next`] of the previous response. Without it, the shard searches for `after`.
     pub from: Option<Offset>,
@@ -86,14 +86,25 @@ pub struct ReadTimes {
     pub is_current: bool,
 }
 
+/// The place of a change among those of its partition, as in a change stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Place {
+    /// Its commit time.
+    pub time: CommitTime,
+    /// See [`crate::record::Change::write_number`].
+    pub write_number: u32,
+    /// Its offset in its shard.
+    pub offset: Offset,
+}
+
 /// The response to [`ReadTimes`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Times {
-    /// The offset and the time of each change. Both increase.
-    pub changes: Vec<(Offset, CommitTime)>,
+    /// The changes, in the order of the log.
+    pub changes: Vec<Place>,
     /// The offset at which the next request continues.
     pub next: Offset,
-    /// All records from `next` on are logged after this time, under any leader.
+    /// All changes from `next` on are committed after this time, under any leader.
     pub closed: CommitTime,
     /// Whether the shard has further records already.
     pub has_more: bool,

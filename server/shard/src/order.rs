@@ -9,6 +9,7 @@
 //! ```
 //!
 //! The offset of a run counts from the end of the previous run of its shard in the record, or from 0.
+//! It is signed (zigzag), because a transaction may be logged after changes that it precedes.
 
 use crate::{
     error::Malformed,
@@ -44,13 +45,14 @@ pub fn span(runs: &[Run]) -> u64 {
     runs.iter().fold(0, |sum, run| sum.saturating_add(run.count))
 }
 
-/// Returns the order record with these runs. Those of one shard must ascend.
+/// Returns the order record with these runs.
 #[must_use]
 pub fn record(runs: &[Run], time: CommitTime) -> Change {
     let (mut bytes, mut ends) = (Vec::new(), BTreeMap::new());
     for &Run { shard, first, count } in runs {
         let previous_end = ends.insert(shard, first.0 + count).unwrap_or(0);
-        for number in [shard.into(), first.0 - previous_end, count] {
+        let step = first.0.wrapping_sub(previous_end) as i64;
+        for number in [shard.into(), (step << 1 ^ step >> 63) as u64, count] {
             encode_varint(number, &mut bytes);
         }
     }
@@ -67,7 +69,8 @@ pub fn runs_of(record: &Change) -> Result<Vec<Run>, Malformed> {
             let [shard, skipped, count] = [(); 3].map(|()| decode_varint(&mut bytes).ok());
             let (shard, count) = (u32::try_from(shard?).ok()?, count.filter(|it| *it > 0)?);
             let end = ends.entry(shard).or_default();
-            let first = Offset(end.checked_add(skipped?)?);
+            let step = skipped.map(|it| (it >> 1) as i64 ^ -((it & 1) as i64))?;
+            let first = Offset(end.checked_add_signed(step)?);
             *end = first.0.checked_add(count)?;
             runs.push(Run { shard, first, count });
         }
@@ -97,12 +100,7 @@ mod tests {
     proptest! {
         #[test]
         fn runs_survive_their_encoding(steps in prop::collection::vec((0..4u32, 0..1u64 << 40, 1..9999u64), 0..50)) {
-            let mut ends = [0; 4];
-            let runs = Vec::from_iter(steps.into_iter().map(|(shard, skipped, count)| {
-                let first = Offset(ends[shard as usize] + skipped);
-                ends[shard as usize] = first.0 + count;
-                Run { shard, first, count }
-            }));
+            let runs = Vec::from_iter(steps.into_iter().map(|(shard, first, count)| Run { shard, first: Offset(first), count }));
             prop_assert_eq!(runs_of(&record(&runs, CommitTime(1))), Ok(runs));
         }
     }

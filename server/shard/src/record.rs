@@ -204,6 +204,15 @@ impl Change {
         self.committed.map_or(self.time, |committed| committed.time)
     }
 
+    /// Returns the time that the commit times of all later records exceed.
+    #[must_use]
+    pub fn closed(&self) -> CommitTime {
+        let closed = self.backlog.closed(self.time);
+        // Further changes of a transaction may follow, with the same time.
+        let committed = self.committed.filter(|_| self.kind.changes_document());
+        committed.map_or(closed, |committed| closed.min(committed.time.previous()))
+    }
+
     /// Returns the time that a [`ChangeKind::Ceiling`] reserves: one second after its own.
     #[must_use]
     pub fn ceiling(&self) -> Option<CommitTime> {

@@ -8,6 +8,7 @@ use crate::{
     codec::Wire,
     error::{Error, ErrorKind},
     fence::Fence,
+    handover::Place,
     handover::{Adopt, LogEnd, LogPage, ReadLog, ReadTimes, Times, Transfer},
     indexes::{IndexCommand, IndexList, IndexStatus},
     kind::ChangeKind,
@@ -201,6 +202,7 @@ proto_structs! {
     ProbeKeys { 1: index, 2: keys, 3: transaction, 4: beside }
     KeyUses { 1: taken, 2: contended }
     ReadTimes { 1: after, 2: from, 3: close, 4: is_current }
+    Place { 1: time, 2: write_number, 3: offset }
     Times { 1: changes, 2: next, 3: closed, 4: has_more }
 }
 

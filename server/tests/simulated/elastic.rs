@@ -221,7 +221,9 @@ fn run(seed: u64) -> Outcome {
     let seals =
         Vec::from_iter(topic.shards().unwrap().all().iter().filter_map(|it| Some(it.seal?.time)));
     for until in [rng.any(&seals), u64::MAX] {
-        cluster.check_late_consumer(|| cluster.change(topic.topic_id, ShardStep::Fade(until)));
+        cluster.check_late_consumer(|| {
+            cluster.change(topic.topic_id, ShardStep::Fade(until, nodes.cores.now_ms()))
+        });
         // All nodes learn of that long before the shards are retired.
         nodes.run_for(Duration::from_secs(1));
         cluster.check_late_consumer(|| cluster.change(topic.topic_id, ShardStep::Retire(until)));

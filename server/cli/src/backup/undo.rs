@@ -236,6 +236,23 @@ impl Undo {
         out: &mut Out,
     ) -> Result {
         let shard_key = &metadata.shard_key();
+        if shard_key.iter().any(|field| field != "_id") {
+            // The key is a part of a document's identity, and could change before it was the key.
+            let shards = client
+                .run_command("admin", bson::doc! {"listChunks": self.namespace.to_string()})
+                .await?;
+            if shards
+                .get_datetime("keySince")
+                .is_ok_and(|since| since.timestamp_millis() >= times[0])
+            {
+                let advice =
+                    "restore it beside the original with `millpond restore --as`, and compare";
+                return Err(Fail::new(
+                    "the collection has got another shard key since then",
+                    advice,
+                ));
+            }
+        }
         let pass = |is_applied| Pass {
             undo: self,
             collection: client.collection(&self.namespace.to_string()),

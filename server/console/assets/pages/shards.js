@@ -28,6 +28,7 @@ export function Shards({ namespace }) {
       ["From", (it) => bound(it.min)],
       ["To", (it) => bound(it.max)],
       ["Node and core", (it) => `${it.leader} / ${it.core}`],
+      ["Replicas", (it) => `${it.replicas.join(", ")}${it.zone ? ` in zone ${it.zone}` : ""}`],
       ["Documents", (it) => count(it.count), "number"],
       ["Size", (it) => bytes(it.size), "number"],
       ["Load", (it) => loads && html`<${Load} of=${loads.get(it.group) ?? 0} />`],

@@ -180,7 +180,7 @@ impl<'a> Planner<'a> {
         self.view.nodes[&to].is_usable()
             && !group.nodes.contains(&to)
             && (is_lost || !group.is_in_zone(from) || sharing(&to) <= sharing(&from))
-            && (group.is_in_zone(to) || !group.is_in_zone(from))
+            && (is_lost || group.is_in_zone(to) || !group.is_in_zone(from))
             && self.has_room(to, group)
     }
 
@@ -202,7 +202,12 @@ impl<'a> Planner<'a> {
             };
             let suitable = view.nodes.keys().filter(|to| self.suits(group, lost, **to));
             let best = suitable.min_by_key(|to| {
-                (shares_rack(to), !self.can_receive(**to), self.accounts[to].weight)
+                (
+                    !group.is_in_zone(**to),
+                    shares_rack(to),
+                    !self.can_receive(**to),
+                    self.accounts[to].weight,
+                )
             });
             let live = group.current.iter().filter(|node| silent_ms(node) == 0).count();
             let obstacle = match best {
@@ -238,6 +243,12 @@ impl<'a> Planner<'a> {
                     }
                     None => self.decide(at, Action::SplitAt(border), why.into()),
                 }
+            } else if !self.view.nodes.keys().any(|node| group.is_in_zone(*node)) {
+                self.decide(
+                    at,
+                    Action::Refuse,
+                    "its zone has no node: add one with addShardToZone".into(),
+                );
             } else if group.nodes.iter().any(|node| !group.is_in_zone(*node)) {
                 let nodes = self.nodes_in_zone(group);
                 if nodes != group.nodes {
@@ -258,7 +269,9 @@ impl<'a> Planner<'a> {
                 moved.nodes = replaced(&moved, from, to);
             }
         }
-        moved.nodes.sort_by_key(|node| !group.is_in_zone(*node));
+        let is_usable = |node| self.view.nodes.get(node).is_some_and(|it| it.is_usable());
+        let leader = moved.nodes.iter().position(|node| group.is_in_zone(*node) && is_usable(node));
+        moved.nodes.swap(0, leader.unwrap_or(0));
         moved.nodes
     }
 

@@ -13,9 +13,9 @@ use std::{cell::Cell, rc::Rc};
 pub(super) const WHOLE: f64 = 1e6;
 /// Idle replicas with a smaller log are left out.
 const BYTES_MIN: u64 = 64 << 10;
-/// How many times the counted work of its replicas the time of a core may be. The rest is that of its
-/// connections, and does not move with a replica.
-const SCALE_MAX: f64 = 3.0;
+/// How many times the counted work of its replicas the time of a core may be: under a light load, each
+/// request has a wakeup and a sync to itself. The rest is the work of its connections, and does not move.
+const SCALE_MAX: f64 = 12.0;
 /// The part of a core's load from which a shard reports its keys.
 const SAMPLED_SHARE: f64 = 0.25;
 

@@ -1,6 +1,6 @@
-//! Merges the changes of a partition's shards by the times at which they were logged. No I/O.
+//! Merges the changes of a partition's shards by their commit times, as a change stream does. No I/O.
 //!
-//! Each shard reports a *closed* time, which all its further records follow. The order of all changes
+//! Each shard reports a *closed* time, which all its further changes follow. The order of all changes
 //! up to the earliest of these is final. So a time is the whole state of the order, and any leader
 //! continues from that of the last order record.
 
@@ -11,12 +11,9 @@ use millpond_shard::{
     handover::{ReadTimes, Times},
     order::{OFFSETS_MAX, Run},
 };
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BinaryHeap, VecDeque},
-};
+use std::collections::BTreeMap;
 
-/// The changes of one shard from which it is not read further.
+/// The changes of one shard from which it is not read further, unless it holds the others back.
 const WAITING_MAX: usize = 4096;
 /// The runs after which an order record ends.
 const RUNS_MAX: usize = 4096;
@@ -28,28 +25,11 @@ struct Feed {
     /// The time of its seal, or the end of time.
     until: CommitTime,
     has_more: bool,
-    /// Its copies, and then its changes, that are not ordered yet.
-    waiting: VecDeque<(CommitTime, Offset, u64)>,
+    /// The number of its changes that wait.
+    waiting: usize,
 }
 
 impl Feed {
-    /// Begins to read what a shard has logged after a time.
-    fn new(shard: &Shard, after: CommitTime) -> Self {
-        let (born, copies) = (CommitTime(shard.birth.time), shard.birth.offset);
-        let is_new = after <= born;
-        Self {
-            next: is_new.then_some(Offset(copies)),
-            closed: after.max(born),
-            until: CommitTime::END,
-            has_more: true,
-            // The copies follow all changes of the sources, and precede those of the shard itself.
-            waiting: (is_new && copies > 0)
-                .then_some((born.next(), Offset(0), copies))
-                .into_iter()
-                .collect(),
-        }
-    }
-
     fn has_ended(&self) -> bool {
         self.closed >= self.until
     }
@@ -61,6 +41,8 @@ pub(crate) struct Merge {
     /// The time up to which the changes are ordered.
     ordered: CommitTime,
     feeds: BTreeMap<u32, Feed>,
+    /// What is not ordered yet, by its time, write number, shard and offset: a number of offsets.
+    waiting: BTreeMap<(CommitTime, u32, u32, Offset), u64>,
     /// The lowest number of a shard that has had no feed yet.
     next_shard: u32,
 }
@@ -68,7 +50,7 @@ pub(crate) struct Merge {
 impl Merge {
     /// Continues after a time, which is not before the seal of the partition's first shard.
     pub(crate) fn new(partition: u32, ordered: CommitTime) -> Self {
-        Self { partition, ordered, feeds: BTreeMap::new(), next_shard: 0 }
+        Self { partition, ordered, feeds: BTreeMap::new(), waiting: BTreeMap::new(), next_shard: 0 }
     }
 
     /// Adds the feeds of new shards, and ends those of sealed and retired ones.
@@ -78,13 +60,23 @@ impl Merge {
         for shard in
             map.all().iter().filter(is_own).filter(|it| it.number >= first_unread && !it.is_filling)
         {
-            self.feeds.insert(shard.number, Feed::new(shard, self.ordered));
+            let (born, copies) = (CommitTime(shard.birth.time), shard.birth.offset);
+            let is_new = self.ordered <= born;
+            if is_new && copies > 0 {
+                // The copies follow all changes of the sources, and precede those of the shard itself.
+                self.waiting.insert((born.next(), 0, shard.number, Offset(0)), copies);
+            }
+            let (next, closed) = (is_new.then_some(Offset(copies)), self.ordered.max(born));
+            self.feeds.insert(
+                shard.number,
+                Feed { next, closed, until: CommitTime::END, has_more: true, waiting: 0 },
+            );
             self.next_shard = shard.number + 1;
         }
         self.feeds.retain(|number, feed| {
             let Some(shard) = map.get(*number) else { return false };
             feed.until = shard.seal.map_or(CommitTime::END, |seal| CommitTime(seal.time));
-            !(feed.has_ended() && feed.waiting.is_empty())
+            !feed.has_ended()
         });
     }
 
@@ -95,7 +87,7 @@ impl Merge {
 
     /// Returns the time of the last change that is known and not ordered.
     pub(crate) fn goal(&self) -> Option<CommitTime> {
-        self.feeds.values().filter_map(|feed| Some(feed.waiting.back()?.0)).max()
+        self.waiting.last_key_value().map(|((time, ..), _)| *time)
     }
 
     /// Whether the goal is the last change that the shards had at their last responses.
@@ -106,12 +98,12 @@ impl Merge {
     /// Returns the next round of requests, each with the number of its shard. Quiet shards close the
     /// time of the goal, so that they hold no change back.
     pub(crate) fn requests(&mut self, is_current: bool) -> Vec<(u32, ReadTimes)> {
-        let goal = self.goal();
+        let (goal, closed) = (self.goal(), self.closed());
         let mut all = Vec::new();
         for (number, feed) in self.feeds.iter_mut().filter(|(_, feed)| !feed.has_ended()) {
             // Until it responds again, it may have more.
             feed.has_more = true;
-            if feed.waiting.len() < WAITING_MAX {
+            if feed.waiting < WAITING_MAX || Some(feed.closed) == closed {
                 let close = goal.filter(|goal| *goal > feed.closed);
                 all.push((
                     *number,
@@ -122,26 +114,27 @@ impl Merge {
         all
     }
 
+    /// The time up to which the order is final.
+    fn closed(&self) -> Option<CommitTime> {
+        self.feeds.values().filter(|feed| !feed.has_ended()).map(|feed| feed.closed).min()
+    }
+
     /// Takes in the response of a shard.
     pub(crate) fn push(&mut self, shard: u32, page: Times) {
         let Some(feed) = self.feeds.get_mut(&shard) else { return };
-        feed.waiting.extend(page.changes.into_iter().map(|(offset, time)| (time, offset, 1)));
+        feed.waiting += page.changes.len();
+        self.waiting.extend(
+            page.changes.iter().map(|it| ((it.time, it.write_number, shard, it.offset), 1)),
+        );
         (feed.next, feed.has_more) = (Some(page.next), page.has_more);
         feed.closed = feed.closed.max(page.closed);
     }
 
     /// Removes the next changes whose order is final. Returns their runs, and the time of the last.
     pub(crate) fn pop(&mut self) -> Option<(Vec<Run>, CommitTime)> {
-        let open = self.feeds.values().filter(|feed| !feed.has_ended());
-        let closed = open.map(|feed| feed.closed).min()?;
-        let head = |number: u32, feed: &Feed| {
-            feed.waiting.front().filter(|it| it.0 <= closed).map(|it| Reverse((it.0, number)))
-        };
-        let mut heads = BinaryHeap::from_iter(self.feeds.iter().filter_map(|it| head(*it.0, it.1)));
-        let (mut runs, mut span) = (Vec::<Run>::new(), 0);
-        while let Some(Reverse((time, shard))) = heads.pop() {
-            let feed = self.feeds.get_mut(&shard)?;
-            let (_, first, count) = *feed.waiting.front()?;
+        let (closed, mut runs, mut span) = (self.closed()?, Vec::<Run>::new(), 0);
+        while let Some(next) = self.waiting.first_entry().filter(|it| it.key().0 <= closed) {
+            let (&(time, _, shard, first), &count) = (next.key(), next.get());
             // All changes of one time are in one record. A handover has at most half of the offsets.
             let is_full = runs.len() >= RUNS_MAX || span > OFFSETS_MAX / 4;
             if is_full && time > self.ordered {
@@ -155,8 +148,10 @@ impl Merge {
                 None => runs.push(Run { shard, first, count }),
             }
             (self.ordered, span) = (time, span + count);
-            feed.waiting.pop_front();
-            heads.extend(head(shard, feed));
+            next.remove();
+            self.feeds
+                .entry(shard)
+                .and_modify(|feed| feed.waiting = feed.waiting.saturating_sub(1));
         }
         (!runs.is_empty()).then_some((runs, self.ordered))
     }

@@ -66,8 +66,9 @@ pub enum ShardStep {
         /// The reason.
         failure: HandoverFailure,
     },
-    /// Gives consumers the copies of the handovers up to this commit time, in place of the sources.
-    Fade(u64),
+    /// Gives consumers the copies of the handovers up to this commit time, in place of the sources. The
+    /// second field is the present, in milliseconds since 1970.
+    Fade(u64, i64),
     /// Drops the sources of the handovers up to this commit time.
     Retire(u64),
     /// Moves the replicas of a shard, or of a plain partition, to these nodes. The first is to lead.
@@ -151,6 +152,7 @@ impl Edit {
         let time = time.max(self.map.changed_at + 1);
         if let Some(KeyPattern(key)) = self.map.handover().and_then(|it| it.key.clone()) {
             self.set_key(key);
+            self.map.key_changed_at = time;
         }
         self.map.end_handover(None);
         self.map.changed_at = time;
@@ -191,19 +193,15 @@ impl Edit {
         Ok(())
     }
 
-    /// Returns the time of the last handover up to `time`, or 0.
-    fn last_seal(&self, time: u64) -> u64 {
-        let seals = self.map.all.iter().filter_map(|shard| Some(shard.seal?.time));
-        seals.filter(|sealed| *sealed <= time).max().unwrap_or(0)
-    }
-
-    fn fade(&mut self, until: u64) {
-        self.map.faded_until = self.last_seal(until).max(self.map.faded_until);
+    fn fade(&mut self, until: u64, now_ms: i64) {
+        let due =
+            self.map.all.iter_mut().filter(|it| it.seal.is_some_and(|seal| seal.time <= until));
+        due.for_each(|shard| _ = shard.faded_ms.get_or_insert(now_ms));
     }
 
     fn retire(&mut self, until: u64) {
-        self.fade(until);
-        let until = self.last_seal(until).max(self.map.retired_until);
+        let seals = self.map.all.iter().filter_map(|shard| Some(shard.seal?.time));
+        let until = seals.filter(|time| *time <= until).fold(self.map.retired_until, u64::max);
         self.map.retired_until = until;
         self.retain(|it| it.is_partition() || it.seal.is_none_or(|seal| seal.time > until));
     }
@@ -249,7 +247,7 @@ impl Catalog {
                 edit.abort(failure.clone());
                 edit.reopen();
             }
-            ShardStep::Fade(until) => edit.fade(*until),
+            ShardStep::Fade(until, now_ms) => edit.fade(*until, *now_ms),
             ShardStep::Retire(until) => edit.retire(*until),
             ShardStep::KeyById => {
                 self.check_handover(old)?;
@@ -341,7 +339,11 @@ impl Catalog {
             let keys = Keys { start: start.clone(), end: end.clone() };
             let zone = edit.map.zone_of(&keys).filter(|_| key.is_none());
             let zone = zone.and_then(|it| self.zones.get(&it.zone));
-            let place = self.place_target(&edit.topic, &source, (index, target), zone, log_dirs)?;
+            let stays =
+                |it: &Shard| it.is_filling || it.is_serving() && !sources.contains(&it.number);
+            let peers = edit.map.all.iter().zip(&edit.topic.partitions).filter(|(it, _)| stays(it));
+            let peers = Vec::from_iter(peers.map(|(_, place)| place));
+            let place = self.place_target(&peers, &source, (index, target), zone, log_dirs)?;
             let placed = NewReplicas::Beside(vec![place]);
             edit.topic.partitions.extend(self.new_partitions(
                 &mut edit.ids,
@@ -364,23 +366,22 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns the log directory and the nodes of a target.
+    /// Returns the log directory and the nodes of a target, beside the other shards of its collection.
     fn place_target(
         &self,
-        topic: &Topic,
+        peers: &[&Partition],
         source: &Partition,
         (index, target): (usize, &NewShard),
         zone: Option<&BTreeSet<u64>>,
         log_dirs: u16,
     ) -> Result<(LogDirId, Vec<u64>), CatalogError> {
         let (stays, mut load) = (index == 0, self.load());
-        let serving = Vec::from_iter(topic.serving_shards().map(|(_, place)| place));
         let log_dir = match target.log_dir {
             Some(number) if number < log_dirs => LogDirId(number),
             Some(number) => return Err(refuse(format!("the nodes have no core {number}"))),
             None if stays => source.log_dir,
             None => {
-                let own = |dir| serving.iter().filter(|it| it.log_dir == dir).count();
+                let own = |dir| peers.iter().filter(|it| it.log_dir == dir).count();
                 let dirs = (0..log_dirs.max(1)).map(LogDirId);
                 let emptiest = dirs.min_by_key(|dir| (own(*dir), self.counts.partitions_in(*dir)));
                 emptiest.unwrap_or_default()
@@ -392,7 +393,7 @@ impl Catalog {
                 return Err(CatalogError::UnknownNode { node });
             }
             None if !stays || is_outside(&source.preferred()) => {
-                let own = |node| serving.iter().filter(|it| it.preferred() == node).count();
+                let own = |node| peers.iter().filter(|it| it.preferred() == node).count();
                 let cost = |id: &&u64| (is_outside(id), own(**id), load[id].leaders);
                 load.keys().min_by_key(cost).copied()
             }

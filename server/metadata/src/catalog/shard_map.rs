@@ -106,6 +106,9 @@ pub struct Shard {
     /// The handover that took its keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seal: Option<Boundary>,
+    /// When it has faded, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub faded_ms: Option<i64>,
 }
 
 impl Shard {
@@ -172,7 +175,7 @@ pub struct ShardMap {
     serving: Vec<usize>,
     pub(super) next_number: u32,
     pub(super) changed_at: u64,
-    pub(super) faded_until: u64,
+    pub(super) key_changed_at: u64,
     pub(super) retired_until: u64,
     /// Ascending and disjoint.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -208,6 +211,7 @@ impl ShardMap {
             is_filling: false,
             birth: Boundary::default(),
             seal: None,
+            faded_ms: None,
         };
         let (all, serving) = ((0..shards).map(shard).collect(), (0..shards as usize).collect());
         Self { all, serving, next_number: shards, ..Self::default() }
@@ -338,10 +342,17 @@ impl ShardMap {
         self.changed_at
     }
 
+    /// The commit time of the last handover that changed the shard key; 0 if there was none.
+    #[must_use]
+    pub fn key_changed_at(&self) -> u64 {
+        self.key_changed_at
+    }
+
     /// The commit time of the last handover whose sources have faded; 0 if there is none.
     #[must_use]
     pub fn faded_until(&self) -> u64 {
-        self.faded_until
+        let faded = self.all.iter().filter_map(|shard| shard.faded_ms.and(shard.seal));
+        faded.fold(self.retired_until, |until, seal| until.max(seal.time))
     }
 
     /// The commit time of the last handover whose sources are retired; 0 if there is none.

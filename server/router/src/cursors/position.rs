@@ -259,7 +259,7 @@ impl Position {
         add_counts(&mut self.stage_counts, &page.stage_counts);
     }
 
-    fn note_time(&mut self, time: CommitTime) {
+    pub(super) fn note_time(&mut self, time: CommitTime) {
         // No later page reads an older state, whichever replica serves it.
         self.concern = match self.concern {
             ReadConcern::Snapshot => ReadConcern::At(time),

@@ -3,6 +3,9 @@
 //! Each shard has a buffer of documents with their merge keys. The document with the smallest key
 //! is next, but only while every unfinished shard has one in its buffer. Nothing is merged before all
 //! shards have responded, so the query can still begin again if one of them has handed its keys over.
+//!
+//! If the buffers grow too large for an order that the query does not need, the shards are read *in turn*.
+//! That is still the order of `_id` unless the collection has a shard key.
 
 use super::position::Position;
 use millpond_bson::{Document, key::Direction};
@@ -19,6 +22,8 @@ const PAGE_BYTES_MIN: usize = 4 << 10;
 const PAGE_BYTES_MAX: usize = 256 << 10;
 /// Size of the buffers beyond which an order that the query does not need is given up.
 const BUFFERS_BYTES_MAX: usize = 8 << 20;
+/// Size of a page that only large documents reach.
+const LARGE_PAGE_BYTES: usize = 1 << 20;
 /// Limits of a merged page.
 const MERGED_BYTES_MAX: usize = 512 << 10;
 const MERGED_DOCUMENTS_MAX: usize = 4096;
@@ -45,6 +50,7 @@ impl From<Position> for Stream {
 pub(crate) struct Scatter {
     streams: Vec<Stream>,
     order: MergeOrder,
+    is_in_turn: bool,
     /// Size of the largest page that was read last, which limits how many are read at once.
     pub(crate) largest_page: usize,
     buffered_bytes: usize,
@@ -57,7 +63,14 @@ impl Scatter {
     pub(crate) fn new(positions: Vec<Position>) -> Self {
         let order = MergeOrder::Natural(Direction::Ascending);
         let streams = positions.into_iter().map(Stream::from).collect();
-        Self { streams, order, largest_page: 0, buffered_bytes: 0, merged: Vec::new() }
+        Self {
+            streams,
+            order,
+            is_in_turn: false,
+            largest_page: 0,
+            buffered_bytes: 0,
+            merged: Vec::new(),
+        }
     }
 
     /// Sets the order in which the shards return their documents, before the first page.
@@ -87,6 +100,11 @@ impl Scatter {
         if !first.is_empty() {
             return first;
         }
+        if self.is_in_turn {
+            let needs_page =
+                |index: &usize| self.merged.is_empty() && self.streams[*index].buffer.is_empty();
+            return Vec::from_iter(self.current().filter(needs_page));
+        }
         let unfinished = |index: &usize| !self.streams[*index].position.is_finished();
         let (mut empty, mut low): (Vec<_>, Vec<_>) = (0..self.streams.len())
             .filter(unfinished)
@@ -102,6 +120,32 @@ impl Scatter {
         empty.append(&mut low);
         empty.truncate(count_max);
         empty
+    }
+
+    /// Returns the stream whose turn it is.
+    fn current(&self) -> Option<usize> {
+        let has_more = |it: &Stream| !it.buffer.is_empty() || !it.position.is_finished();
+        match self.order {
+            MergeOrder::Natural(Direction::Descending) => self.streams.iter().rposition(has_more),
+            _ => self.streams.iter().position(has_more),
+        }
+    }
+
+    /// Returns what is left of `bytes_max` for first pages, unless all shards have responded or the query
+    /// needs a document of each.
+    pub(crate) fn first_room(&self, bytes_max: usize) -> Option<usize> {
+        (self.may_take_turns() && !self.positions().all(Position::has_begun))
+            .then(|| bytes_max.saturating_sub(self.buffered_bytes))
+    }
+
+    fn may_take_turns(&self) -> bool {
+        matches!(self.order, MergeOrder::Natural(_) | MergeOrder::Any)
+    }
+
+    /// Notes that a stream has returned a page of this time and size, for which there was no room.
+    pub(crate) fn discard(&mut self, index: usize, time: CommitTime, bytes: usize) {
+        self.streams[index].position.note_time(time);
+        self.is_in_turn |= self.may_take_turns() && bytes >= LARGE_PAGE_BYTES;
     }
 
     /// Returns the request for a stream's share of `documents` documents, and its position.
@@ -129,9 +173,8 @@ impl Scatter {
                 stream.buffer.push_back((key, detach_inline(document)));
             }
         }
-        if self.buffered_bytes > BUFFERS_BYTES_MAX && matches!(self.order, MergeOrder::Natural(_)) {
-            self.order = MergeOrder::Any;
-        }
+        self.is_in_turn |=
+            self.buffered_bytes > BUFFERS_BYTES_MAX && matches!(self.order, MergeOrder::Natural(_));
     }
 
     /// Returns the next page, and the same one until [`Scatter::advance`]. It may be empty.
@@ -144,7 +187,8 @@ impl Scatter {
     }
 
     fn merge(&mut self) {
-        let is_ordered = !matches!(self.order, MergeOrder::Any);
+        let turn = self.current().filter(|_| self.is_in_turn);
+        let is_ordered = turn.is_none() && !matches!(self.order, MergeOrder::Any);
         let blocks = |stream: &Stream| {
             is_ordered && stream.buffer.is_empty() && !stream.position.is_finished()
         };
@@ -155,8 +199,9 @@ impl Scatter {
         let head = |(index, stream): (usize, &mut Stream)| {
             Some(Reverse((std::mem::take(&mut stream.buffer.front_mut()?.0), index)))
         };
-        let mut heads: BinaryHeap<_> =
-            self.streams.iter_mut().enumerate().filter_map(head).collect();
+        let due =
+            self.streams.iter_mut().enumerate().filter(|(at, _)| turn.is_none_or(|it| it == *at));
+        let mut heads: BinaryHeap<_> = due.filter_map(head).collect();
         let mut bytes = 0;
         while bytes < MERGED_BYTES_MAX
             && self.merged.len() < MERGED_DOCUMENTS_MAX

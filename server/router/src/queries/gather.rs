@@ -17,11 +17,13 @@ use millpond_bson::{
 use millpond_query::pipeline::MergeOrder;
 use millpond_resources::{Activity, Charge, bytes_of, evaluator::Movable};
 use millpond_runtime::Rt;
-use millpond_shard::{PlanRequest, ReadConcern, Scanned};
+use millpond_shard::{CommitTime, PlanRequest, ReadConcern, Scanned};
 use std::cell::Cell;
 
 /// Size of the pages that are read at once. Beyond it they are discarded, and read again later.
 const ROUND_BYTES_MAX: usize = 8 << 20;
+/// The same before all shards have responded, when the size of the documents is unknown.
+const FIRST_ROUND_BYTES_MAX: usize = 3 << 20;
 
 impl Queries<'_> {
     /// Extends a query's scan of one shard to several. With a `request`, each follows its own plan.
@@ -96,15 +98,16 @@ impl Queries<'_> {
         scatter: &mut Scatter,
         documents: u64,
     ) -> Result<Routed<Scanned>> {
+        let bytes_max = scatter.first_room(FIRST_ROUND_BYTES_MAX);
         let count = (ROUND_BYTES_MAX / scatter.largest_page.max(1)).clamp(1, IN_FLIGHT_MAX);
-        let (streams, round) = (scatter.to_read(count), Round::default());
+        let (streams, round) = (scatter.to_read(count), Round { bytes_max, ..Round::default() });
         let reads =
             streams.iter().map(|index| self.read_stream(scatter, *index, documents, &round));
         let pages = try_join_all(&self.router.rt, reads).await?;
         for (index, page) in streams.iter().zip(pages) {
             match page {
                 Read::Page(page, keys, _memory) => scatter.push(*index, page, keys),
-                Read::Discarded => {}
+                Read::Discarded(time, bytes) => scatter.discard(*index, time, bytes),
                 Read::Moved => return Ok(Routed::Moved),
                 Read::Gone => return Ok(Routed::Gone),
             }
@@ -130,7 +133,7 @@ impl Queries<'_> {
         };
         let mut bytes = page.documents.iter().map(bytes_of).sum();
         if !round.accept(bytes) {
-            return Ok(Read::Discarded);
+            return Ok(Read::Discarded(page.time, bytes));
         }
         let (mut memory, mut keys) = (self.charge(), Vec::with_capacity(page.documents.len()));
         memory.resize(bytes, Activity::Running)?;
@@ -170,7 +173,8 @@ fn append_id(key: &mut Vec<u8>, document: &Document, order: &MergeOrder) {
 enum Read {
     /// A page with its merge keys and its memory.
     Page(Scanned, Vec<Vec<u8>>, Charge),
-    Discarded,
+    /// The time and the size of a page that had no room.
+    Discarded(CommitTime, usize),
     Moved,
     Gone,
 }
@@ -178,15 +182,19 @@ enum Read {
 /// The sizes of the pages that are read at once.
 #[derive(Default)]
 struct Round {
+    /// The room of a first round, in which no page need be kept.
+    bytes_max: Option<usize>,
     accepted: Cell<usize>,
     largest: Cell<usize>,
 }
 
 impl Round {
-    /// Returns whether a page is kept. The first one always is.
+    /// Returns whether a page is kept. After the first rounds, one always is.
     fn accept(&self, bytes: usize) -> bool {
         self.largest.update(|largest| largest.max(bytes));
-        let fits = self.accepted.get() == 0 || self.accepted.get() + bytes <= ROUND_BYTES_MAX;
+        let is_needed = self.accepted.get() == 0 && self.bytes_max.is_none();
+        let fits =
+            is_needed || self.accepted.get() + bytes <= self.bytes_max.unwrap_or(ROUND_BYTES_MAX);
         self.accepted.update(|accepted| accepted + if fits { bytes } else { 0 });
         fits
     }

@@ -26,7 +26,7 @@ use millpond_shard::{
         no_such_transaction,
     },
 };
-use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
+use std::{rc::Rc, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
 /// How long a shard certainly remembers a commit: the shortest history of its log.
@@ -307,7 +307,7 @@ impl Router {
         };
         let (documents, after) = (Transactions::new(&self, &caller), effects.view.time);
         let publisher = (!effects.events.is_empty()).then(|| self.take_publisher());
-        let awaits_changes = effects.awaits_changes || self.shares_partition(&effects.participants);
+        let awaits_changes = effects.awaits_changes;
         let (manifest, _memory) = self.manifest_of(id, effects, publisher);
         let (shards, has_one_part) = (manifest.participants.clone(), manifest.has_one_part());
         if shards.is_empty() {
@@ -351,15 +351,6 @@ impl Router {
         if zip(respond, complete).await.1 {
             self.publishers.borrow_mut().extend(publisher.and_then(Publisher::next));
         }
-    }
-
-    /// Whether two shards belong to one partition. Before its split, their changes would have been in its
-    /// log by the time of the response.
-    fn shares_partition(&self, shards: &[GroupId]) -> bool {
-        let (catalog, mut seen) = (self.catalog.borrow(), BTreeSet::new());
-        let split =
-            shards.iter().filter_map(|it| catalog.shard_of(*it)).filter(|it| !it.1.is_partition());
-        split.into_iter().any(|(topic, shard)| !seen.insert((topic.topic_id, shard.partition)))
     }
 
     fn take_publisher(&self) -> Publisher {

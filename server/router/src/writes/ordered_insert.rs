@@ -53,8 +53,10 @@ impl Writes<'_> {
             return Ok(None);
         };
         let caller = step.caller(self.caller);
-        // Otherwise a consumer could receive the client's next write first.
-        caller.transaction.iter().for_each(|transaction| transaction.await_changes());
+        if target.collection.partitions() > 1 {
+            // A shard that is a partition would otherwise log the client's next write first.
+            caller.transaction.iter().for_each(|transaction| transaction.await_changes());
+        }
         let written = Writes::new(self.router, &caller).send_rounds(target.clone(), write).await;
         let has_no_error = |it: &Written| it.outcomes.iter().all(|outcome| outcome.error.is_none());
         let Some(written) = written.ok().flatten().filter(has_no_error) else { return Ok(None) };

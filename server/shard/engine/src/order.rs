@@ -16,6 +16,7 @@ use millpond_log::ReadLimits;
 use millpond_runtime::{GroupId, Offset, Rt, rt::timeout};
 use millpond_shard::{
     CommitTime, ErrorKind, Response,
+    handover::Place,
     handover::{LogPage, ReadLog, ReadTimes, Times},
     order::Run,
     record::Change,
@@ -73,6 +74,7 @@ pub(crate) async fn read_times(shard: &Execution<'_>, request: ReadTimes) -> Res
     }
     let from = Start::find(shard, request.from, request.after).await?.offset;
     let (state, partition) = (shard.applied(), &shard.partition);
+    let backlog = shard.replica.storage().backlog();
     let mut page = Times { next: from, ..Times::default() };
     if from < state.end {
         let _memory = shard.resources.loads.take(BYTES_MAX).await;
@@ -83,10 +85,16 @@ pub(crate) async fn read_times(shard: &Execution<'_>, request: ReadTimes) -> Res
                 let record = record.map_err(unavailable)?;
                 let offset = Offset(record.offset);
                 if (from..state.end).contains(&offset) {
-                    let Change { kind, time, .. } = Change::decode(&record).map_err(unavailable)?;
-                    page.closed = time;
+                    let change = Change::decode(&record).map_err(unavailable)?;
+                    let place = Place {
+                        time: change.commit_time(),
+                        write_number: change.write_number,
+                        offset,
+                    };
+                    page.closed = change.closed();
                     page.changes.extend(
-                        (kind.changes_document() && time > request.after).then_some((offset, time)),
+                        (change.kind.changes_document() && place.time > request.after)
+                            .then_some(place),
                     );
                 }
             }
@@ -96,7 +104,7 @@ pub(crate) async fn read_times(shard: &Execution<'_>, request: ReadTimes) -> Res
     }
     page.has_more = page.next < state.end;
     if !page.has_more {
-        page.closed = shard.closed_after(state, request.close);
+        page.closed = backlog.closed(shard.closed_after(state, request.close));
     }
     Ok(Response::Times(page))
 }

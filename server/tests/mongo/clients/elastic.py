@@ -144,7 +144,7 @@ def total(metric):
 
 
 def features():
-    for check in unique_indexes, ordered_inserts, shard_keys, followers, guide, balancer:
+    for check in unique_indexes, ordered_inserts, shard_keys, large_documents, followers, guide, balancer:
         check()
 
 
@@ -220,9 +220,24 @@ def shard_keys():
         old = CLIENT.site.command("find", "sales", filter={"_id": 77}, readConcern=past)["cursor"]["firstBatch"]
         assert old == [{"_id": 77, "shop": 17, "day": 3, "item": "i0"}]
     assert len(consumed("site.sales")) == 1003
-    sales.insert_one({"shop": [1]})
+    ADMIN.command("reshardCollection", "site.sales", key={"day": 1}, numInitialChunks=6)
+    assert len({it["leader"] for it in serving(sales)}) == 3
+    for n in 0, 999, 1, 998:
+        with CLIENT.start_session() as tx, tx.start_transaction():
+            moved = sales.find_one_and_delete({"_id": n}, session=tx)
+            sales.insert_one(moved | {"day": 49 - moved["day"]}, session=tx)
+    assert table(consumed("site.sales")) == by_id(sales)
+    sales.insert_one({"shop": [1], "day": 0})
     with fails(61):
         ADMIN.command("reshardCollection", "site.sales", key={"shop": 1})
+
+
+def large_documents():
+    files = CLIENT.site.files
+    files.insert_many({"_id": n, "bytes": bytes(1 << 20)} for n in range(12))
+    for middle in range(1, 12):
+        ADMIN.command("split", "site.files", middle={"_id": middle})
+    assert [it["_id"] for it in files.find(batch_size=1)] == list(range(12))
 
 
 def followers():

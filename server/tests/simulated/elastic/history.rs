@@ -89,6 +89,10 @@ impl History {
         let streamed = opening.clone().chain(self.events.iter().map(|it| (it.id, it.version)));
         assert_eq!(by_document(streamed), consumed, "the stream and the consumer differ");
         assert!(self.events.is_sorted_by_key(|event| event.time));
+        if self.offsets.keys().all(|(partition, _)| *partition == 0) {
+            let ids = self.records[ACCOUNTS..].iter().map(|(id, _)| *id);
+            assert!(ids.eq(self.events.iter().map(|it| it.id)), "the topic is not in commit order");
+        }
         let mut seated = None;
         for Event { id, version, takes_seat, .. } in &self.events {
             seated = seated.filter(|it| *it != id || version.is_some());
