@@ -44,6 +44,7 @@ mod pool;
 mod position;
 pub mod producer;
 pub mod replay;
+mod routes;
 mod tls;
 
 pub use activity::{Activity, SlowQuery};

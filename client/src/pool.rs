@@ -3,7 +3,7 @@
 //! A server executes the commands of a connection one after the other, so each operation has a
 //! connection to itself. An operation that is cancelled closes it, which ends a running query.
 
-use crate::{collection::routes::Routes, conn::Conn};
+use crate::{conn::Conn, routes::Routes};
 use bson::{RawDocumentBuf, Timestamp, raw::cstr, rawdoc};
 use std::sync::{
     Mutex, MutexGuard,

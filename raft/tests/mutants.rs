@@ -53,7 +53,7 @@ fn every_mutant_applies_and_has_a_description() {
             .unwrap_or_else(|stderr| panic!("{name} is no patch: {stderr}"));
         let files: Vec<&str> = changed.lines().filter_map(|line| line.split('\t').nth(2)).collect();
         let is_ours = |file: &&str| {
-            ["log/src/", "raft/src/", "server/node/src/"].iter().any(|dir| file.starts_with(dir))
+            ["log/src/", "raft/src/", "server/"].iter().any(|dir| file.starts_with(dir))
         };
         assert!(!files.is_empty() && files.iter().all(is_ours), "{name} changes {files:?}");
         git_apply(patch, "--check")

@@ -51,7 +51,6 @@ mod pinned;
 mod projection;
 mod raw_write;
 mod reply;
-pub(crate) mod routes;
 mod transaction;
 mod update;
 

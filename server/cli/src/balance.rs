@@ -29,7 +29,7 @@ pub(crate) enum Balance {
 
 /// Change settings of the balancer, for the whole cluster
 #[derive(Args)]
-#[group(required = true, multiple = true)]
+#[command(arg_required_else_help = true)]
 pub(crate) struct Set {
     /// Whether busy and large shards are split, and cold ones merged [default: true]
     #[arg(long, value_name = "BOOL")]

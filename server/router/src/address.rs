@@ -23,6 +23,16 @@ impl From<ShardId> for Address {
     }
 }
 
+/// MongoDB's read preference, unless that is the primary. The leader serves a read that no follower
+/// can.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadPreference {
+    /// Whether the nearest replica serves the read even if it is the leader.
+    pub accepts_leader: bool,
+    /// How far behind a follower may be, in milliseconds.
+    pub stale_ms_max: u32,
+}
+
 /// The result of a request to an [`Address`].
 #[derive(Debug)]
 pub(crate) enum Routed<T> {

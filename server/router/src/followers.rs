@@ -1,21 +1,11 @@
 //! Chooses the follower for a read that need not go to the leader.
 
-use crate::router::Router;
+use crate::{address::ReadPreference, router::Router};
 use millpond_metadata::catalog::Partition;
 use millpond_runtime::{Nanos, NodeId, Rt};
 
 /// How long a node gets no such reads after it has failed to respond to one.
 const AVOIDED_NS: Nanos = 10_000_000_000;
-
-/// MongoDB's read preference, unless that is the primary. The leader serves a read that no follower
-/// can.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadPreference {
-    /// Whether the nearest replica serves the read even if it is the leader.
-    pub accepts_leader: bool,
-    /// How far behind a follower may be, in milliseconds.
-    pub stale_ms_max: u32,
-}
 
 impl Router {
     /// Returns the nearest replica that suits a preference: on this node, or else in its rack. Returns

@@ -50,12 +50,12 @@ mod transactions;
 mod view;
 mod writes;
 
+pub use address::ReadPreference;
 pub use batch::Batch;
 pub use collection::{PROJECTION_OPTION, declared_key_of, options_of, shard_key_of};
 pub use cursors::List;
 pub use documents::Documents;
 pub use error::{DocumentError, Result};
-pub use followers::ReadPreference;
 pub use indexes::Indexes;
 pub use metadata::Metadata;
 pub use namespaces::{Namespaces, ddl::Created, dropped::Dropped};

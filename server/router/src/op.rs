@@ -1,8 +1,8 @@
 //! What each component knows of the running command: its router and its caller.
 
 use crate::{
+    address::ReadPreference,
     error::{DocumentError, Result},
-    followers::ReadPreference,
     router::{Cluster, Router},
     transaction::Transaction,
 };

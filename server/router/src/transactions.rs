@@ -9,7 +9,6 @@ pub(crate) mod start;
 
 use crate::{
     calls::Calls, metadata::Metadata, namespaces::Namespaces, op::component, shards::Shards,
-    writes::Writes,
 };
 
 component! {
@@ -19,6 +18,5 @@ component! {
         metadata: Metadata,
         shards: Shards,
         namespaces: Namespaces,
-        writes: Writes,
     }
 }

@@ -20,6 +20,7 @@
 pub use crate::{
     kind::ChangeKind,
     provenance::{Copied, Provenance},
+    transaction::Origin,
 };
 
 use crate::{
@@ -88,17 +89,6 @@ impl Backlog {
     pub fn closed(self, logged: CommitTime) -> CommitTime {
         self.unresolved_since.map_or(logged, |since| logged.min(since.previous()))
     }
-}
-
-/// The statement of a retryable write that made a change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Origin {
-    /// The write.
-    pub transaction: TransactionId,
-    /// The id of the statement.
-    pub statement: u32,
-    /// Whether this is the first change of the write in this shard.
-    pub is_first: bool,
 }
 
 /// The contents of a record.

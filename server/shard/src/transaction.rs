@@ -16,7 +16,7 @@
 //! A transaction is committed once all participants have prepared it. Its commit time is the latest
 //! of their times. So any node can complete it: see [`decide`]. Decision 0035 gives the reasons.
 
-use crate::{kind::ChangeKind, record::Origin, time::CommitTime};
+use crate::{kind::ChangeKind, time::CommitTime};
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, Producer};
 use millpond_bson::Document;
@@ -344,6 +344,17 @@ pub enum Overdue {
     Open(NodeId),
     /// It is prepared, and has these participants.
     Prepared(Vec<GroupId>),
+}
+
+/// The statement of a retryable write that made a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The write.
+    pub transaction: TransactionId,
+    /// The id of the statement.
+    pub statement: u32,
+    /// Whether this is the first change of the write in this shard.
+    pub is_first: bool,
 }
 
 #[cfg(test)]

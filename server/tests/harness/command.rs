@@ -60,13 +60,13 @@ pub(crate) fn millpond(args: &[&str]) -> Command {
 }
 
 /// Builds a command without the user's profiles, and without inherited `MILLPOND_*` variables except
-/// `MILLPOND_RUNTIME`.
+/// `MILLPOND_RUNTIME` and `MILLPOND_SPLIT_EVERY`.
 pub(crate) fn isolated(program: &str, args: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(args).stdin(Stdio::null());
     command.env("XDG_CONFIG_HOME", concat!(env!("CARGO_TARGET_TMPDIR"), "/no-profiles"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MILLPOND_")) {
-        if name != "MILLPOND_RUNTIME" {
+        if !["MILLPOND_RUNTIME", "MILLPOND_SPLIT_EVERY"].contains(&name.as_str()) {
             command.env_remove(name);
         }
     }

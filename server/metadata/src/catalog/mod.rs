@@ -22,6 +22,7 @@ mod acls;
 mod backup_changes;
 mod backups;
 mod balancing;
+mod balancing_changes;
 pub mod cluster;
 mod collections;
 mod copies;

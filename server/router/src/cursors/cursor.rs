@@ -1,7 +1,7 @@
 //! A query in progress: its input, its pipeline, and the memory of both.
 
 use super::{position::Position, scatter::Scatter, spill::SpillFile, stream::Stream};
-use crate::{address::Address, followers::ReadPreference, transaction::Transaction};
+use crate::{address::Address, address::ReadPreference, transaction::Transaction};
 use millpond_bson::Document;
 use millpond_metadata::catalog::Namespace;
 use millpond_query::{

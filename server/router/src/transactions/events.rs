@@ -12,7 +12,10 @@ use millpond_batch::partitioner::partition_of_key;
 use millpond_bson::Document;
 use millpond_metadata::catalog::{Catalog, Hold, Namespace, Topic, regions::Mode};
 use millpond_query::{Code, Error};
-use millpond_shard::transaction::{Command, Event, Status, no_such_transaction};
+use millpond_shard::{
+    ShardId,
+    transaction::{Command, Event, Status, no_such_transaction},
+};
 
 /// The collection whose shard prepares the transactions that change no document. It stays empty.
 pub const CARRIER: &str = "config.outbox";
@@ -114,20 +117,25 @@ impl Transactions<'_> {
 
     /// Gives a transaction a shard that can prepare its events, and report its outcome.
     async fn join_carrier(self, transaction: &Transaction) -> Result<()> {
-        let namespace = Namespace::parse(CARRIER)?;
+        let group = self
+            .router
+            .group_of(self.own_shard(CARRIER).await?)
+            .ok_or_else(DocumentError::collection_gone)?;
+        if self.command(group, transaction.id, Command::Join).await? != Status::Done {
+            return Err(DocumentError::collection_gone());
+        }
+        Ok(transaction.note_carrier(group)?)
+    }
+
+    /// Returns the only shard of one of the server's own collections, which it creates if need be.
+    pub(super) async fn own_shard(self, name: &str) -> Result<ShardId> {
+        let namespace = Namespace::parse(name)?;
         let target = match self.metadata().resolve(&namespace).await? {
             Some(target) => target,
             None => {
                 self.namespaces().create_with(&namespace, self.new_uuid(), &Document::new()).await?
             }
         };
-        let group = self
-            .router
-            .group_of(target.first_shard().shard)
-            .ok_or_else(DocumentError::collection_gone)?;
-        if self.command(group, transaction.id, Command::Join).await? != Status::Done {
-            return Err(DocumentError::collection_gone());
-        }
-        Ok(transaction.note_carrier(group)?)
+        Ok(target.first_shard().shard)
     }
 }

@@ -17,7 +17,6 @@ use crate::{
 };
 use millpond_bson::{Document, doc};
 use millpond_coordinator::NAME_BYTES_MAX;
-use millpond_metadata::catalog::Namespace;
 use millpond_query::{Code, Error};
 use millpond_runtime::Rt;
 use millpond_shard::{Action, CommitTime, Modify, Write, transaction::GroupOffset};
@@ -164,7 +163,8 @@ impl Transactions<'_> {
             Action::Update { update, array_filters: Vec::new(), constants: None, upsert: true };
         let write =
             Write { statements: vec![Modify::new(filter, action).into()], ..Write::default() };
-        let written = self.writes().write(&Namespace::parse(LOCKS)?, write, true).await?;
+        let written = self.shards().at_shard(self.own_shard(LOCKS).await?, &write).await?;
+        let written = written.ok_or_else(DocumentError::collection_gone)?;
         written.outcomes.into_iter().find_map(|it| it.error).map_or(Ok(()), |it| Err((*it).into()))
     }
 

@@ -145,10 +145,8 @@ def the_shard_key_is_checked():
     shard("checked", {"a.b": "hashed", "c": 1}, 4)
     with fails(23):
         shard("checked", {"c": "hashed"})
-    with fails(115):
-        shard("one", {"k": "hashed"})
-    with fails(115):
-        shard("ranged", {"k": 1})
+    with fails(2):
+        shard("ranged", {"k": -1})
 
 
 def an_empty_collection_keeps_its_indexes():

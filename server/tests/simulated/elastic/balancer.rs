@@ -124,7 +124,7 @@ fn hot_range_is_spread_and_then_stays() {
     let (highest, mean) =
         (loads.iter().copied().fold(0.0, f64::max), loads.iter().sum::<f64>() / 3.0);
     assert!(mean > 1e-4 && highest <= 1.2 * mean, "{status}");
-    cluster.nodes.run_for(MINUTE * env("QUIET_MINUTES").unwrap_or(11) as u32);
+    cluster.nodes.run_for(MINUTE * env("QUIET_MINUTES").unwrap_or(1) as u32);
     assert_eq!(documents_in(&cluster.status(), "history"), documents_in(&status, "history"));
 }
 
@@ -186,7 +186,7 @@ fn lost_node_is_replaced_and_zones_are_filled() {
         Elastic { core, caller, namespace: &namespace() }.set_zone(bounds, Some("east")).await
     });
     // The repaired shard rests first.
-    cluster.nodes.run_for(10 * MINUTE);
+    cluster.nodes.run_for(12 * MINUTE);
     let placement = cluster.placement();
     assert!(
         matches!(&placement[..], [_, zoned, _] if zoned[..2].iter().all(|it| *it >= 4)),

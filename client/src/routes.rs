@@ -102,7 +102,7 @@ impl Routes {
 
     /// Returns the endpoint for a command if that is known, and whether the caller is to fetch the
     /// routes of its collection.
-    pub(super) fn find(
+    pub(crate) fn find(
         &self,
         namespace: &Arc<str>,
         command: &RawDocument,
@@ -123,7 +123,7 @@ impl Routes {
     }
 
     /// Takes in a reply to `listRoutes`. Without one, any core gets the commands until the next.
-    pub(super) fn set(&self, namespace: &str, reply: Option<&Document>) {
+    pub(crate) fn set(&self, namespace: &str, reply: Option<&Document>) {
         if let Some(known) = self.lock().get_mut(namespace) {
             known.table = reply.and_then(Table::of).unwrap_or_default();
         }
