@@ -304,10 +304,6 @@ impl<'a> PageBuilder<'a> {
             }
         }
         let (mut entries, before) = (cursors[first].rest_of_block()?, self.rows.len());
-        if self.scan.is_bulk {
-            // These reads do not depend on each other, so the CPU waits for memory only once.
-            std::hint::black_box(entries.clone().map(|entry| entry.key.len()).sum::<usize>());
-        }
         let mut entry = entries.next()?;
         let is_within = entries.clone().next_back().is_some_and(|last| last.key < limit);
         while let Some(next) = entries.next()
