@@ -62,20 +62,4 @@ KNOWN = {
         "cdc1b56e",
         "docs/transactions.md: a transaction that has only written by _id uses the later version",
     ),
-    "work/queries/$all, common value first": (
-        "af1de162",
-        "bug (issue 49): the index is read for the first value of $all, not for the rarest",
-    ),
-    "work/queries/$expr with a range": (
-        "9393df0d",
-        "bug (issue 49): a range in $expr uses no index",
-    ),
-    "work/queries/$in, sort and limit": (
-        "b1d7a22d",
-        "bug (issue 49): $in with a sort examines many more documents than the limit",
-    ),
-    "work/queries/distinct": (
-        "9393df0d",
-        "docs/mongodb.md: distinct scans the collection instead of an index",
-    ),
 }
