@@ -16,8 +16,10 @@ mod observations;
 mod plan;
 mod report;
 mod round;
+mod settings;
 mod status;
 mod view;
 
 pub(crate) use round::start;
-pub use status::{Balancer, Settings, ZoneMember, respond};
+pub use settings::{Settings, ZoneMember};
+pub use status::{Balancer, respond};

@@ -4,6 +4,7 @@ use super::{
     observations::Observations,
     plan::{Action, Decision, plan},
     report::{self, Meter, Report},
+    settings::Settings,
     view::{Group, View},
 };
 use crate::{Elastic, Selector, handover::is_transient};
@@ -39,7 +40,7 @@ pub(super) enum Call {
     /// Returns its [`Report`].
     Report,
     /// For the leader of the catalog: changes these settings, and returns the status as BSON.
-    Status(super::Settings),
+    Status(Settings),
 }
 
 proto_enums! {

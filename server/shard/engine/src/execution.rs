@@ -7,9 +7,8 @@ use crate::{
     index_tree::IndexTree,
     indexes::IndexSet,
     leader::Leader,
-    locks::Guard,
+    locks::{Claims, Guard},
     replica::Replica,
-    unique::Claims,
     workspace::Workspace,
 };
 use millpond_bson::{Document, DocumentRef, ObjectId, key};

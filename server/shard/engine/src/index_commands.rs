@@ -9,8 +9,8 @@ use crate::{
     execution::Execution,
     failure::{Result, disk_full, unavailable},
     index_check::duplicate_key,
-    index_check::{Holder, holder_of},
     isolation,
+    key_holders::{Holder, holder_of},
     unique::{self, PROBE_BYTES_MAX, PROBE_KEYS_MAX},
 };
 use bytes::Bytes;

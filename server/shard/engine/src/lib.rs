@@ -14,7 +14,7 @@
 //!
 //! Each layer uses only those listed after it:
 //! 1. [`requests`]: [`mod@write`] with [`candidates`], [`index_candidates`], [`index_check`],
-//!    [`unique`] and [`rules`]; [`read`] and [`reduce`], also at a [`follower`], with [`batches`] of each [`row_group`]; [`changes`];
+//!    [`unique`], [`key_holders`] and [`rules`]; [`read`] and [`reduce`], also at a [`follower`], with [`batches`] of each [`row_group`]; [`changes`];
 //!    [`index_commands`]; [`close`], [`handover`] and [`order`]; [`commit`] and
 //!    [`local_commit`]; [`merge`] for the changes of other regions. They share [`versions`],
 //!    [`capped`], the [`planner`] and the [`sample`], the [`legs`] and their [`reader`] with
@@ -45,6 +45,7 @@ mod index_commands;
 mod index_tree;
 mod indexes;
 mod isolation;
+mod key_holders;
 mod leader;
 mod legs;
 mod local_commit;

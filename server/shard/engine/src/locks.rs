@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use millpond_query::index::IndexId;
 use millpond_shard::SessionId;
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
+use std::{cell::Cell, cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 /// What a lock protects.
@@ -53,6 +53,21 @@ pub(crate) struct Guard {
     locks: Locks,
     resource: Resource,
     held: Option<OwnedMutexGuard<()>>,
+}
+
+/// The claims of one write: see [`crate::unique`].
+#[derive(Default)]
+pub(crate) struct Claims {
+    /// Those for its further inserts that no other shard has contested.
+    pub(crate) granted: RefCell<BTreeMap<Resource, Guard>>,
+    /// How often it has given way.
+    pub(crate) pauses: Cell<u32>,
+}
+
+impl Claims {
+    pub(crate) fn release(&self) {
+        self.granted.take();
+    }
 }
 
 impl Locks {

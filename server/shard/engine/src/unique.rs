@@ -14,9 +14,9 @@
 use crate::{
     execution::Execution,
     failure::Result,
-    index_check::{Holder, check_former_owners, holder_of, keys_of},
     index_tree::IndexTree,
     isolation::{self, Blocked},
+    key_holders::{Holder, check_former_owners, holder_of, keys_of},
     locks::{Guard, Resource},
 };
 use bytes::Bytes;
@@ -29,12 +29,7 @@ use millpond_shard::{
     transaction::{Membership, View, write_conflict},
     unique::{KeyUses, ProbeKeys},
 };
-use std::{
-    cell::{Cell, RefCell},
-    collections::BTreeMap,
-    rc::Rc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
 /// Limits of the keys in one probe.
 pub(crate) const PROBE_KEYS_MAX: usize = 2048;
@@ -44,27 +39,12 @@ const PAUSE_MICROS_MAX: u64 = 50_000;
 /// The pauses after which a transaction fails: about one second.
 const TRANSACTION_PAUSES_MAX: u32 = 45;
 
-/// The claims of one write.
-#[derive(Default)]
-pub(crate) struct Claims {
-    /// Those for its further inserts that no other shard has contested.
-    granted: RefCell<BTreeMap<Resource, Guard>>,
-    /// How often it has given way.
-    pauses: Cell<u32>,
-}
-
 /// The result of a claim.
 pub(crate) enum Claimed {
     Granted(Vec<Guard>),
     /// A document of another shard has this key.
     Taken(Bytes),
     Contended(Blocked),
-}
-
-impl Claims {
-    pub(crate) fn release(&self) {
-        self.granted.take();
-    }
 }
 
 /// Claims the keys of many new documents with one probe for each index. It leaves those that are not

@@ -177,6 +177,7 @@ fn lost_node_is_replaced_and_zones_are_filled() {
     cluster.nodes.run_for(2 * MINUTE);
     assert!(matches!(&cluster.placement()[..], [nodes] if nodes.len() == 3 && !nodes.contains(&3)));
 
+    cluster.nodes.up(NodeId(3));
     for node in [4, 5] {
         let member = Some(ZoneMember { zone: "east".into(), node, is_member: true });
         cluster.configure(Settings { member, ..Settings::default() });
