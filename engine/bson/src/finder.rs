@@ -1,7 +1,10 @@
 //! Finds the same fields in many documents.
 //!
 //! Documents of a collection mostly repeat the names, types and order of their predecessor's fields.
-//! One comparison confirms that guess for a field, and only a wrong guess parses it.
+//! One comparison confirms that guess for a field, and only a wrong guess parses it. Where the lengths
+//! of the values repeat too, one vectorised comparison confirms the places of all fields.
+
+use std::ops::Range;
 
 use crate::{
     DocumentRef, Str, Type, ValueRef,
@@ -12,6 +15,9 @@ use crate::{
 const GUESSES_MAX: usize = 256;
 /// The longest type and name that can be guessed.
 const HEAD_BYTES: usize = size_of::<u128>();
+/// The most layouts that are remembered, and the most bytes that one of them covers.
+const LAYOUTS_MAX: usize = 16;
+const LAYOUT_BYTES_MAX: usize = 1024;
 
 /// The encoding of one field with its type and name. The default stands for a missing field.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,7 +39,13 @@ impl<'a> RawField<'a> {
     /// Returns the value, unless the field is missing.
     #[inline]
     pub fn value(self) -> Option<ValueRef<'a>> {
-        ValueRef::decode(Elements { rest: self.0 }.next()?, None)
+        // These bytes end with the value, so the name need not be read.
+        match self.0.first().map(|kind| Type::from_byte(*kind))? {
+            Some(Type::Int32) => Some(i32::from_le_bytes(*self.0.last_chunk()?).into()),
+            Some(Type::Int64) => Some(i64::from_le_bytes(*self.0.last_chunk()?).into()),
+            Some(Type::Double) => Some(f64::from_le_bytes(*self.0.last_chunk()?).into()),
+            _ => ValueRef::decode(Elements { rest: self.0 }.next()?, None),
+        }
     }
 }
 
@@ -43,6 +55,21 @@ pub struct FieldFinder<'a> {
     names: &'a [Str],
     /// By position: the field that was last parsed there.
     guesses: Vec<Guess>,
+    layouts: Vec<Layout>,
+    /// The size of the last document that had none of the layouts.
+    unknown_bytes: usize,
+}
+
+/// The types, names and lengths of a document's fields, up to the last wanted one.
+#[derive(Debug)]
+struct Layout {
+    /// The size of all fields.
+    bytes: usize,
+    /// Their first bytes, where those of `mask` are set.
+    pattern: Vec<u8>,
+    mask: Vec<u8>,
+    /// By wanted name: the place of its field, which is empty for a missing one.
+    places: Vec<Range<usize>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +88,7 @@ struct Guess {
 impl<'a> FieldFinder<'a> {
     /// Prepares to find fields by these different names.
     pub fn new(names: &'a [Str]) -> Self {
-        Self { names, guesses: Vec::new() }
+        Self { names, guesses: Vec::new(), layouts: Vec::new(), unknown_bytes: 0 }
     }
 
     /// Sets each of `found` to the first field with the name at its place, in one pass.
@@ -70,8 +97,25 @@ impl<'a> FieldFinder<'a> {
     /// `found` is shorter than the names.
     #[inline]
     pub fn find<'d>(&mut self, document: DocumentRef<'d>, found: &mut [RawField<'d>]) {
+        let fields = document.elements().rest;
+        if let Some(layout) = self.layouts.iter().find(|layout| layout.fits(fields)) {
+            for (slot, place) in found.iter_mut().zip(&layout.places) {
+                *slot = RawField(&fields[place.clone()]);
+            }
+            return;
+        }
+        self.walk(fields, found);
+        let repeats = std::mem::replace(&mut self.unknown_bytes, fields.len()) == fields.len();
+        if repeats && self.layouts.len() < LAYOUTS_MAX {
+            // One that fits nothing limits the attempts.
+            let none = || Layout::new(usize::MAX, 0);
+            self.layouts.push(Layout::of(fields, self.names).unwrap_or_else(none));
+        }
+    }
+
+    fn walk<'d>(&mut self, mut rest: &'d [u8], found: &mut [RawField<'d>]) {
         found.fill(RawField::default());
-        let (mut rest, mut missing, mut position) = (document.elements().rest, self.names.len(), 0);
+        let (mut missing, mut position) = (self.names.len(), 0);
         while missing > 0 {
             let guessed = self.guesses.get(position).and_then(|guess| guess.confirm(rest));
             let Some((bytes, wanted)) = guessed.or_else(|| self.parse(position, rest)) else {
@@ -100,6 +144,48 @@ impl<'a> FieldFinder<'a> {
             None => {}
         }
         Some((element.name.len() + 2 + element.value.len(), guess.wanted))
+    }
+}
+
+impl Layout {
+    fn new(bytes: usize, names: usize) -> Self {
+        Self { bytes, pattern: Vec::new(), mask: Vec::new(), places: vec![0..0; names] }
+    }
+
+    /// Returns `None` if it would cover too much, or a value that does not begin with its length.
+    fn of(fields: &[u8], names: &[Str]) -> Option<Self> {
+        let (mut layout, mut elements) =
+            (Self::new(fields.len(), names.len()), Elements { rest: fields });
+        let (mut start, mut missing) = (0, names.len());
+        layout.mask.reserve(fields.len().min(LAYOUT_BYTES_MAX));
+        while missing > 0
+            && let Some(element) = elements.next()
+        {
+            if element.kind == Type::Regex || start > LAYOUT_BYTES_MAX {
+                return None;
+            }
+            let length_bytes = if element::has_length(element.kind) { size_of::<i32>() } else { 0 };
+            layout.mask.resize(start, 0);
+            layout.mask.resize(start + element.name.len() + 2 + length_bytes, u8::MAX);
+            let end = fields.len() - elements.rest.len();
+            let wanted = names.iter().position(|name| name.as_bytes() == element.name);
+            if let Some(place) = wanted.map(|it| &mut layout.places[it]).filter(|it| it.end == 0) {
+                (*place, missing) = (start..end, missing - 1);
+            }
+            start = end;
+        }
+        // Whole vectors are compared faster.
+        layout.mask.resize(layout.mask.len().next_multiple_of(32).min(fields.len()), 0);
+        layout.pattern = fields.iter().zip(&layout.mask).map(|(byte, mask)| byte & mask).collect();
+        Some(layout)
+    }
+
+    #[inline]
+    fn fits(&self, fields: &[u8]) -> bool {
+        let known = fields.iter().zip(&self.mask).zip(&self.pattern);
+        self.bytes == fields.len()
+            && known.fold(0, |differs, ((byte, mask), expected)| differs | (byte & mask) ^ expected)
+                == 0
     }
 }
 
@@ -163,7 +249,15 @@ mod tests {
             }
             documents.push(builder.finish());
         }
-        for document in documents.iter().flat_map(|document| [document, document]) {
+        // Neighbours of one size try each other's layouts.
+        let mut by_size = documents.clone();
+        by_size.sort_by_key(Document::byte_len);
+        for (number, document) in
+            documents.iter().chain(&by_size).flat_map(|it| [it; 3]).enumerate()
+        {
+            if number % 100 == 0 {
+                finder.layouts.clear();
+            }
             finder.find(document.view(), &mut found);
             let expected = Vec::from_iter(names.iter().map(|name| document.get(name)));
             assert_eq!(found.map(RawField::value)[..], expected, "{document}");

@@ -9,6 +9,8 @@ use crate::{
     frame::{Frame, Kind},
 };
 
+const CACHE_LINE_BYTES: usize = 64;
+
 /// Entries in strictly ascending order. Only a block under construction is empty.
 #[derive(Clone, Debug)]
 pub(crate) struct Block {
@@ -72,6 +74,13 @@ impl Block {
 
     pub(crate) fn len(&self) -> usize {
         self.starts.len()
+    }
+
+    /// Loads the entries into the processor's cache. That takes far less time than missing it for one
+    /// entry after the other.
+    pub(crate) fn prefetch(&self) {
+        let lines = self.bytes.as_chunks::<CACHE_LINE_BYTES>().0.iter();
+        std::hint::black_box(lines.fold(0, |all, line| all | line[0]));
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {

@@ -6,6 +6,7 @@
 use crate::{
     entry::{Entry, SortKey},
     error::Result,
+    memtable::{SEEK_COPY_BYTES, STEP_COPY_BYTES},
     memtables::SharedMemtable,
     table::run_cursor::{BlockCursor, RunCursor},
     types::Direction,
@@ -37,15 +38,12 @@ impl<'a> Cursor<'a> {
         self.current.as_ref().map(BlockCursor::entry)
     }
 
-    /// Returns the current entry and those after it that need no read.
     #[inline]
-    pub(crate) fn rest_of_block(
-        &self,
-    ) -> Option<impl DoubleEndedIterator<Item = Entry<'_>> + Clone> {
-        self.current.as_ref().map(BlockCursor::rest)
+    pub(crate) fn position(&self) -> Option<&BlockCursor> {
+        self.current.as_ref()
     }
 
-    /// Moves forward to a later one of the [rest of the block](Self::rest_of_block).
+    /// Moves forward to a later entry of the same block.
     pub(crate) fn skip_in_block(&mut self, entries: usize) {
         self.current.iter_mut().for_each(|current| current.skip(entries));
     }
@@ -54,7 +52,7 @@ impl<'a> Cursor<'a> {
     pub(crate) async fn seek(&mut self, target: SortKey<'_>, direction: Direction) -> Result<()> {
         match &mut self.source {
             Source::Memtable(memtable) => {
-                self.current = copy(memtable, |other| other < target, direction);
+                self.current = copy(memtable, |other| other < target, direction, SEEK_COPY_BYTES);
             }
             Source::Run(run) => {
                 let near = self.current.insert(Box::pin(run.seek_near(target)).await?);
@@ -88,8 +86,12 @@ impl<'a> Cursor<'a> {
         let edge = current.entry().sort_key();
         self.current = match &mut self.source {
             Source::Memtable(memtable) => match direction {
-                Direction::Forward => copy(memtable, |other| other <= edge, direction),
-                Direction::Reverse => copy(memtable, |other| other < edge, direction),
+                Direction::Forward => {
+                    copy(memtable, |other| other <= edge, direction, STEP_COPY_BYTES)
+                }
+                Direction::Reverse => {
+                    copy(memtable, |other| other < edge, direction, STEP_COPY_BYTES)
+                }
             },
             Source::Run(run) => Box::pin(run.next_block(edge, direction)).await?,
         };
@@ -101,7 +103,8 @@ fn copy(
     memtable: &SharedMemtable,
     is_before: impl Fn(SortKey<'_>) -> bool,
     direction: Direction,
+    bytes_max: usize,
 ) -> Option<BlockCursor> {
-    let block = memtable.borrow().copy(is_before, direction)?;
+    let block = memtable.borrow().copy(is_before, direction, bytes_max)?;
     Some(BlockCursor::start(Rc::new(block), direction))
 }

@@ -84,7 +84,7 @@ pub use batch::Batch;
 pub use config::{Expiry, MEMORY_BYTES_MIN, StoreConfig};
 pub use error::{Result, StoreError};
 pub use packed::PackedPage;
-pub use scan::{Page, Row, Scan};
+pub use scan::{Jump, Page, Row, Scan};
 pub use snapshot::Snapshot;
 pub use stats::StoreStats;
 pub use store::Store;

@@ -16,8 +16,9 @@ const CHUNK_BYTES_MAX: usize = 256 << 10;
 const SMALL_ENTRY_BYTES: usize = 64;
 /// Estimated memory of an incarnation's progress without its state.
 const PROGRESS_BYTES: usize = 112;
-/// Size at which a copy for a cursor ends.
-const COPY_BYTES: usize = if cfg!(test) { 256 } else { 4 << 10 };
+/// Sizes at which a copy for a cursor ends: after a seek, which often needs one entry, and after a step.
+pub(crate) const SEEK_COPY_BYTES: usize = if cfg!(test) { 64 } else { 256 };
+pub(crate) const STEP_COPY_BYTES: usize = if cfg!(test) { 256 } else { 4 << 10 };
 /// A search in a leaf first finds a part of so many slots.
 const PART_SLOTS: usize = if cfg!(test) { 4 } else { 16 };
 
@@ -122,25 +123,26 @@ impl Memtable {
         &self,
         is_before: impl Fn(SortKey<'_>) -> bool,
         direction: Direction,
+        bytes_max: usize,
     ) -> Option<Block> {
         let (leaf, index) = self.partition_point(is_before);
         let (before, after) = self.leaves.get(leaf)?.split_at(index);
         let slots = match direction {
-            Direction::Forward => &after[..self.count_to_copy(after.iter())],
+            Direction::Forward => &after[..self.count_to_copy(after.iter(), bytes_max)],
             Direction::Reverse => {
                 let before = if index > 0 { before } else { &self.leaves[leaf.checked_sub(1)?] };
-                &before[before.len() - self.count_to_copy(before.iter().rev())..]
+                &before[before.len() - self.count_to_copy(before.iter().rev(), bytes_max)..]
             }
         };
         (!slots.is_empty()).then(|| Block::of_entries(slots.iter().map(|slot| self.entry(*slot))))
     }
 
-    fn count_to_copy<'a>(&self, slots: impl Iterator<Item = &'a Slot>) -> usize {
+    fn count_to_copy<'a>(&self, slots: impl Iterator<Item = &'a Slot>, bytes_max: usize) -> usize {
         let mut bytes = 0;
         let has_space = |slot: &&Slot| {
             let before = bytes;
             bytes += self.entry(**slot).encoded_len();
-            before < COPY_BYTES
+            before < bytes_max
         };
         slots.take_while(has_space).count()
     }

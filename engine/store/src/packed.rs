@@ -31,12 +31,13 @@ impl PackedPage {
             (edge.map_or(end, |edge| edge.min(end)).to_vec(), derived.watch(start))
         };
         let (upper, direction) = (Bound::Excluded(end.clone().into()), Direction::Forward);
-        let rows = scan::read_rows(shared, &Scan { upper, direction, ..scan.clone() }).await?;
+        let rows =
+            scan::read_rows(shared, &Scan { upper, direction, ..scan.clone() }, None).await?;
         let expires = shared.config.expiry.iter().any(|expiry| expiry.tree == scan.tree);
         let watch = (!expires && !rows.has_later_versions).then_some(watch);
         let is_small = rows.resume.is_none()
             && rows.places.len() < scan.rows_max / 2
-            && rows.buffer.len() < scan.bytes_max / 2;
+            && rows.bytes < scan.bytes_max / 2;
         let end = rows.resume.as_deref().map_or(end, successor);
         Ok(Self { end, rows, prefix, watch, is_small })
     }
@@ -57,14 +58,21 @@ impl PackedPage {
     #[inline]
     #[must_use]
     pub fn key(&self, row: usize) -> &[u8] {
-        &self.rows.buffer[self.rows.places[row].key.clone()]
+        &self.rows.entry(row).key[PREFIX_BYTES..]
+    }
+
+    /// Returns the key and the value of each row.
+    #[inline]
+    pub fn rows(&self) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> {
+        let entries = (0..self.len()).map(|row| self.rows.entry(row));
+        entries.map(|entry| (&entry.key[PREFIX_BYTES..], entry.payload()))
     }
 
     /// Returns the value of a row. Panics beyond the last.
     #[inline]
     #[must_use]
     pub fn value(&self, row: usize) -> &[u8] {
-        &self.rows.buffer[self.rows.places[row].value.clone()]
+        self.rows.entry(row).payload()
     }
 
     /// Returns the key before which the page ends. It has all rows from its start up to there.

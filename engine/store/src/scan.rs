@@ -1,18 +1,25 @@
 //! Range scans, in pages of bounded work.
 
 use crate::{
+    block::Block,
     cursor::Cursor,
     disk::Pacer,
-    entry::{self, Entry, PREFIX_BYTES, SortKey, successor},
+    entry::{self, Entry, HEADER_BYTES, PREFIX_BYTES, SortKey, successor},
     error::Result,
     gaps::{Gaps, KeyState},
     levels::{Levels, overlapping},
     shared::Shared,
-    table::{reader::Access, run_cursor::RunCursor},
+    table::{
+        reader::Access,
+        run_cursor::{BlockCursor, RunCursor},
+    },
     types::{Direction, Incarnation, Time, Tree},
 };
 use bytes::Bytes;
-use std::ops::{Bound, Range};
+use std::{
+    ops::{Bound, Range},
+    rc::Rc,
+};
 
 /// Bytes of entries, returned or not, at which a page ends.
 const EXAMINED_BYTES_MAX: usize = 1 << 20;
@@ -22,8 +29,10 @@ const EXAMINED_KEYS_MAX: usize = 4096;
 const SKIP_BYTES: usize = 4 << 10;
 /// Versions of one key that a cursor steps over before it seeks instead.
 const STEPS_MAX: usize = 8;
-/// Bytes of further rows for which a page allocates memory when it copies its first one.
-const RESERVED_BYTES_MAX: usize = 64 << 10;
+/// Bytes of the blocks that hold a page's rows, at which it ends.
+const HELD_BYTES_MAX: usize = 2 * EXAMINED_BYTES_MAX;
+/// The latest blocks of a page among which the block of a further row is looked for.
+const RECENT_BLOCKS: usize = 8;
 
 /// A request for one page of a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,10 +123,18 @@ pub struct Page {
     pub resume: Option<Bytes>,
 }
 
-/// The rows of a page, as places in one buffer.
+/// For the key of a row, the boundary at which its page continues; `None` ends the page. A forward
+/// scan continues at or after the boundary, a reverse one before it. It must lie beyond the key.
+pub type Jump<'a> = &'a dyn Fn(&[u8]) -> Option<Vec<u8>>;
+
+/// The rows of a page, which remain in their blocks.
+#[derive(Default)]
 pub(crate) struct Rows {
-    pub(crate) buffer: Vec<u8>,
-    pub(crate) places: Vec<Copied>,
+    blocks: Vec<Rc<Block>>,
+    /// For each row, the index of its block and that of its entry.
+    pub(crate) places: Vec<(u32, u32)>,
+    /// The size of the keys and values.
+    pub(crate) bytes: usize,
     pub(crate) resume: Option<Bytes>,
     /// The time that was read.
     pub(crate) at: Time,
@@ -125,19 +142,38 @@ pub(crate) struct Rows {
     pub(crate) has_later_versions: bool,
 }
 
-impl From<Rows> for Page {
-    fn from(Rows { buffer, places, resume, .. }: Rows) -> Self {
-        let buffer = Bytes::from(buffer.into_boxed_slice());
-        let row = |Copied { time, key, value, .. }| Row {
-            key: buffer.slice(key),
-            time,
-            value: buffer.slice(value),
-        };
-        Self { rows: places.into_iter().map(row).collect(), resume }
+impl Rows {
+    /// Returns a row, with the prefix of its key. Panics beyond the last.
+    #[inline(always)]
+    pub(crate) fn entry(&self, row: usize) -> Entry<'_> {
+        let (block, index) = self.places[row];
+        self.blocks[block as usize].entry(index as usize)
     }
 }
 
-pub(crate) async fn read_rows(shared: &Shared, scan: &Scan) -> Result<Rows> {
+impl From<Rows> for Page {
+    fn from(rows: Rows) -> Self {
+        let entries = (0..rows.places.len()).map(|row| rows.entry(row));
+        let mut buffer = Vec::with_capacity(rows.bytes);
+        for entry in entries.clone() {
+            buffer.extend_from_slice(&entry.key[PREFIX_BYTES..]);
+            buffer.extend_from_slice(entry.payload());
+        }
+        let mut buffer = Bytes::from(buffer);
+        let row = |entry: Entry<'_>| Row {
+            key: buffer.split_to(entry.key.len() - PREFIX_BYTES),
+            time: entry.time,
+            value: buffer.split_to(entry.payload().len()),
+        };
+        Self { rows: entries.map(row).collect(), resume: rows.resume }
+    }
+}
+
+pub(crate) async fn read_rows(
+    shared: &Shared,
+    scan: &Scan,
+    jump: Option<Jump<'_>>,
+) -> Result<Rows> {
     let _permit = shared.scans.acquire().await;
     shared.status.check_open()?;
     let (horizon, now) = shared.incarnations.borrow().check_readable(scan.incarnation, scan.at)?;
@@ -150,28 +186,37 @@ pub(crate) async fn read_rows(shared: &Shared, scan: &Scan) -> Result<Rows> {
     }
 
     let mut page = PageBuilder::new(scan, now, shared.config.expired_before(scan.tree, horizon));
-    let mut gaps = Gaps::new(&shared.empty_ranges, &watch, scan.direction, page.at, now);
+    let mut gaps = Gaps::new(&shared.empty_ranges, &watch, scan.direction, page.rows.at, now);
     let (mut key, mut pacer, mut resume) = (Vec::new(), Pacer::new(&*shared.disk), None);
+    let mut is_ended = false;
     let is_in_range = |key: &&[u8]| (&range.start[..]..&range.end[..]).contains(key);
     while let Some(next) = next_key(&cursors, scan.direction).filter(is_in_range) {
-        if page.is_full() {
+        if is_ended || page.is_full() {
             resume = Some(Bytes::copy_from_slice(&key[PREFIX_BYTES..]));
             break;
         }
         next.clone_into(&mut key);
         let examined_before = page.examined_bytes;
         if let Some(edge) = gaps.skip(&key) {
-            for cursor in &mut cursors {
-                cursor.skip_to(SortKey::new(&edge, Time::LATEST), scan.direction).await?;
-            }
+            skip_to(&mut cursors, &edge, scan.direction).await?;
             page.examined_bytes += SKIP_BYTES;
             shared.counters.borrow_mut().range_skips += 1;
         } else {
             for cursor in &mut cursors {
                 page.pass_key(cursor, &key).await?;
             }
+            let rows_before = page.rows.places.len();
             gaps.pass(&key, page.end_key());
-            if scan.direction == Direction::Forward
+            if let Some(jump) = jump {
+                if page.rows.places.len() > rows_before && !page.is_full() {
+                    let (prefix, own) = key.split_at(PREFIX_BYTES);
+                    let edge = jump(own).map(|boundary| [prefix, &boundary].concat());
+                    is_ended = edge.is_none();
+                    if let Some(edge) = edge {
+                        skip_to(&mut cursors, &edge, scan.direction).await?;
+                    }
+                }
+            } else if scan.direction == Direction::Forward
                 && let Some(last) = page.take_plain_rows(&mut cursors, &range.end)
             {
                 key.truncate(PREFIX_BYTES);
@@ -183,8 +228,14 @@ pub(crate) async fn read_rows(shared: &Shared, scan: &Scan) -> Result<Rows> {
     }
     gaps.end_gap();
     shared.counters.borrow_mut().scanned_entries += page.examined_entries;
-    let PageBuilder { buffer, rows: places, at, has_later_versions, .. } = page;
-    Ok(Rows { buffer, places, resume, at, has_later_versions })
+    Ok(Rows { resume, ..page.rows })
+}
+
+async fn skip_to(cursors: &mut [Cursor<'_>], edge: &[u8], direction: Direction) -> Result<()> {
+    for cursor in cursors {
+        cursor.skip_to(SortKey::new(edge, Time::LATEST), direction).await?;
+    }
+    Ok(())
 }
 
 /// Returns cursors for everything that may hold keys of `range`, the newest data first.
@@ -218,29 +269,17 @@ fn next_key<'a>(cursors: &'a [Cursor<'_>], direction: Direction) -> Option<&'a [
     }
 }
 
-/// A version whose key and value have been copied to the page's buffer.
-pub(crate) struct Copied {
-    time: Time,
-    is_tombstone: bool,
-    pub(crate) key: Range<usize>,
-    pub(crate) value: Range<usize>,
-}
-
 struct PageBuilder<'a> {
     scan: &'a Scan,
-    /// The time to read at, which hides writes that arrive during the page.
-    at: Time,
-    /// The time of the incarnation at the start of the page.
+    /// The time of the incarnation at the start of the page. Later writes are hidden.
     now: Time,
     expired_before: Time,
-    buffer: Vec<u8>,
-    rows: Vec<Copied>,
-    /// The best version of the current key so far. It is at the end of the buffer.
-    candidate: Option<Copied>,
-    /// Whether the current key may have a version after `at`.
+    rows: Rows,
+    held_bytes: usize,
+    /// The best version of the current key so far.
+    candidate: Option<BlockCursor>,
+    /// Whether the current key may have a version after the time of the page.
     has_later_version: bool,
-    /// The same for all earlier keys.
-    has_later_versions: bool,
     examined_entries: u64,
     examined_keys: usize,
     examined_bytes: usize,
@@ -250,14 +289,12 @@ impl<'a> PageBuilder<'a> {
     fn new(scan: &'a Scan, now: Time, expired_before: Time) -> Self {
         Self {
             scan,
-            at: scan.at.min(now),
             now,
             expired_before,
-            buffer: Vec::new(),
-            rows: Vec::new(),
+            rows: Rows { at: scan.at.min(now), ..Rows::default() },
+            held_bytes: 0,
             candidate: None,
             has_later_version: false,
-            has_later_versions: false,
             examined_entries: 0,
             examined_keys: 0,
             examined_bytes: 0,
@@ -265,27 +302,34 @@ impl<'a> PageBuilder<'a> {
     }
 
     fn is_full(&self) -> bool {
-        self.rows.len() >= self.scan.rows_max.max(1)
-            || self.buffer.len() >= self.scan.bytes_max.max(1)
-            || self.examined_keys >= EXAMINED_KEYS_MAX
-            || self.examined_bytes >= EXAMINED_BYTES_MAX
+        self.rows_left() == 0 || self.bytes_left() == 0 || self.held_bytes >= HELD_BYTES_MAX
+    }
+
+    fn rows_left(&self) -> usize {
+        let rows = self.scan.rows_max.max(1).saturating_sub(self.rows.places.len());
+        rows.min(EXAMINED_KEYS_MAX.saturating_sub(self.examined_keys))
+    }
+
+    fn bytes_left(&self) -> usize {
+        let bytes = self.scan.bytes_max.max(1).saturating_sub(self.rows.bytes);
+        bytes.min(EXAMINED_BYTES_MAX.saturating_sub(self.examined_bytes))
     }
 
     /// Moves a cursor past all versions of `key`, and examines at least its visible one.
     async fn pass_key(&mut self, cursor: &mut Cursor<'_>, key: &[u8]) -> Result<()> {
         let direction = self.scan.direction;
         for _ in 0..STEPS_MAX {
-            let Some(entry) = cursor.entry().filter(|entry| entry.key == key) else {
+            let Some(version) = cursor.position().filter(|it| it.entry().key == key) else {
                 return Ok(());
             };
-            self.examine(entry);
+            self.examine(version);
             cursor.step(direction).await?;
         }
         // In reverse, the steps have passed only the oldest versions.
-        self.has_later_version |= direction == Direction::Reverse && self.at < self.now;
-        cursor.seek(SortKey::new(key, self.at), Direction::Forward).await?;
-        if let Some(entry) = cursor.entry().filter(|entry| entry.key == key) {
-            self.examine(entry);
+        self.has_later_version |= direction == Direction::Reverse && self.rows.at < self.now;
+        cursor.seek(SortKey::new(key, self.rows.at), Direction::Forward).await?;
+        if let Some(version) = cursor.position().filter(|it| it.entry().key == key) {
+            self.examine(version);
         }
         let edge = if direction == Direction::Forward { &successor(key) } else { key };
         cursor.seek(SortKey::new(edge, Time::LATEST), direction).await
@@ -303,76 +347,79 @@ impl<'a> PageBuilder<'a> {
                 (first, lowest) = (index, entry.key);
             }
         }
-        let (mut entries, before) = (cursors[first].rest_of_block()?, self.rows.len());
+        let start = cursors[first].position()?;
+        let (mut entries, visible) = (start.rest(), self.expired_before..=self.rows.at);
         let mut entry = entries.next()?;
         let is_within = entries.clone().next_back().is_some_and(|last| last.key < limit);
+        let (rows_left, bytes_left) = (self.rows_left(), self.bytes_left());
+        let (mut rows, mut bytes) = (0, 0);
         while let Some(next) = entries.next()
             && (is_within || entry.key < limit)
             // Neighbours mostly differ at their ends, which spares a call.
             && (entry.key.last_chunk::<4>() != next.key.last_chunk() || entry.key != next.key)
             && entry.value.is_some()
-            && (self.expired_before..=self.at).contains(&entry.time)
-            && !self.is_full()
+            && visible.contains(&entry.time)
+            && rows < rows_left
+            && bytes < bytes_left
         {
-            self.examine(entry);
-            self.end_key();
-            entry = next;
+            (rows, bytes, entry) = (rows + 1, bytes + row_bytes(entry), next);
         }
         drop(entries);
-        cursors[first].skip_in_block(self.rows.len() - before);
-        self.rows[before..].last().map(|row| &self.buffer[row.key.clone()])
+        if rows == 0 {
+            return None;
+        }
+        self.add_rows(start, rows, bytes);
+        self.examined_keys += rows;
+        self.examined_entries += rows as u64;
+        self.examined_bytes += bytes + rows * (HEADER_BYTES + PREFIX_BYTES);
+        cursors[first].skip_in_block(rows);
+        Some(&self.rows.entry(self.rows.places.len() - 1).key[PREFIX_BYTES..])
     }
 
-    /// Makes `entry` the candidate if it is visible and newer. At equal times the first one stays.
+    /// Adds consecutive entries of a block, whose keys and values have `bytes`.
+    fn add_rows(&mut self, start: &BlockCursor, rows: usize, bytes: usize) {
+        let ((block, first), blocks) = (start.place(), &mut self.rows.blocks);
+        let mut recent = (0..blocks.len()).rev().take(RECENT_BLOCKS);
+        let held = recent.find(|held| Rc::ptr_eq(&blocks[*held], block)).unwrap_or_else(|| {
+            self.held_bytes += block.bytes().len();
+            blocks.push(Rc::clone(block));
+            blocks.len() - 1
+        });
+        self.rows.places.extend((first..first + rows).map(|index| (held as u32, index as u32)));
+        self.rows.bytes += bytes;
+    }
+
+    /// Makes a version the candidate if it is visible and newer. At equal times the first one stays.
     #[inline]
-    fn examine(&mut self, entry: Entry<'_>) {
+    fn examine(&mut self, version: &BlockCursor) {
+        let entry = version.entry();
         self.examined_bytes += entry.encoded_len();
         self.examined_entries += 1;
-        self.has_later_version |= entry.time > self.at;
-        if entry.time > self.at || self.candidate.as_ref().is_some_and(|c| c.time >= entry.time) {
-            return;
-        }
-        self.discard_candidate();
-        if self.buffer.capacity() == 0 {
-            self.reserve(entry.encoded_len());
-        }
-        let (key, value) = (self.copy(&entry.key[PREFIX_BYTES..]), self.copy(entry.payload()));
-        let is_tombstone = entry.value.is_none();
-        self.candidate = Some(Copied { time: entry.time, is_tombstone, key, value });
-    }
-
-    /// Allocates the buffer for rows of this size, because growing it would copy the rows again.
-    fn reserve(&mut self, row_bytes: usize) {
-        let further_bytes = self.scan.rows_max.saturating_sub(1).saturating_mul(row_bytes);
-        let bytes_max = match self.scan.is_bulk {
-            true => self.scan.bytes_max.min(EXAMINED_BYTES_MAX) + row_bytes,
-            false => self.scan.bytes_max.min(RESERVED_BYTES_MAX),
-        };
-        self.buffer.reserve(row_bytes + further_bytes.min(bytes_max));
-    }
-
-    fn copy(&mut self, bytes: &[u8]) -> Range<usize> {
-        self.buffer.extend_from_slice(bytes);
-        self.buffer.len() - bytes.len()..self.buffer.len()
-    }
-
-    fn discard_candidate(&mut self) {
-        if let Some(candidate) = self.candidate.take() {
-            self.buffer.truncate(candidate.key.start);
+        self.has_later_version |= entry.time > self.rows.at;
+        let is_newer = self.candidate.as_ref().is_none_or(|best| best.entry().time < entry.time);
+        if entry.time <= self.rows.at && is_newer {
+            self.candidate = Some(version.clone());
         }
     }
 
     #[inline]
     fn end_key(&mut self) -> KeyState {
         self.examined_keys += 1;
-        let is_row = |found: &mut Copied| !found.is_tombstone && found.time >= self.expired_before;
-        self.rows.extend(self.candidate.take_if(is_row));
-        let state = match &self.candidate {
-            Some(dead) if !self.has_later_version => KeyState::Dead { since: dead.time },
-            _ => KeyState::Live,
-        };
-        self.has_later_versions |= std::mem::take(&mut self.has_later_version);
-        self.discard_candidate();
-        state
+        let has_later_version = std::mem::take(&mut self.has_later_version);
+        self.rows.has_later_versions |= has_later_version;
+        let Some(best) = self.candidate.take() else { return KeyState::Live };
+        let entry = best.entry();
+        if entry.value.is_some() && entry.time >= self.expired_before {
+            self.add_rows(&best, 1, row_bytes(entry));
+        } else if !has_later_version {
+            return KeyState::Dead { since: entry.time };
+        }
+        KeyState::Live
     }
+}
+
+/// Returns the size of the key and the value that the owner sees.
+#[inline]
+fn row_bytes(entry: Entry<'_>) -> usize {
+    entry.key.len() - PREFIX_BYTES + entry.payload().len()
 }

@@ -9,7 +9,7 @@ use crate::{
     get::Lookup,
     packed::PackedPage,
     recovery,
-    scan::{self, Page, Scan},
+    scan::{self, Jump, Page, Scan},
     shared::Shared,
     snapshot::Snapshot,
     stats::{Counters, StoreStats},
@@ -179,7 +179,15 @@ impl Store {
     /// A page ignores writes with a later time than the incarnation had at its start. To read
     /// several pages at one time, take a [`Store::snapshot`]. Fails as [`Store::get`] does.
     pub async fn scan(&self, scan: &Scan) -> Result<Page> {
-        let rows = Box::pin(scan::read_rows(&self.shared, scan)).await;
+        let rows = Box::pin(scan::read_rows(&self.shared, scan, None)).await;
+        self.shared.record_damage(rows).map(Page::from)
+    }
+
+    /// Like [`Store::scan`], but skips keys after each row. This costs less than a scan for each row.
+    ///
+    /// [`Page::resume`] may precede the last boundary.
+    pub async fn scan_jumping(&self, scan: &Scan, jump: Jump<'_>) -> Result<Page> {
+        let rows = Box::pin(scan::read_rows(&self.shared, scan, Some(jump))).await;
         self.shared.record_damage(rows).map(Page::from)
     }
 

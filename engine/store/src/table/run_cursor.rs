@@ -14,6 +14,7 @@ use crate::{
 use std::rc::Rc;
 
 /// A block with one of its entries selected.
+#[derive(Clone)]
 pub(crate) struct BlockCursor {
     block: Rc<Block>,
     index: usize,
@@ -35,6 +36,12 @@ impl BlockCursor {
         self.block.entry(self.index)
     }
 
+    /// Returns the block, and the index of the selected entry.
+    #[inline]
+    pub(crate) fn place(&self) -> (&Rc<Block>, usize) {
+        (&self.block, self.index)
+    }
+
     /// Returns the selected entry and those after it.
     #[inline]
     pub(crate) fn rest(&self) -> impl DoubleEndedIterator<Item = Entry<'_>> + Clone {
@@ -49,13 +56,16 @@ impl BlockCursor {
     /// Selects the first entry at or after `target`, or in reverse the last entry before it.
     /// Returns false, and stays, if the block has none.
     pub(crate) fn seek(&mut self, target: SortKey<'_>, direction: Direction) -> bool {
+        let is_forward = direction == Direction::Forward;
+        let is_beyond = |entry: Entry<'_>| (entry.sort_key() >= target) == is_forward;
+        if is_beyond(self.entry()) {
+            return true;
+        } else if !is_beyond(self.block.entry(direction.reversed().start(self.block.len()))) {
+            return false;
+        }
         let rank = self.block.rank(target);
-        let found = match direction {
-            Direction::Forward => Some(rank).filter(|rank| *rank < self.block.len()),
-            Direction::Reverse => rank.checked_sub(1),
-        };
-        self.index = found.unwrap_or(self.index);
-        found.is_some()
+        self.index = if is_forward { rank } else { rank - 1 };
+        true
     }
 
     /// Selects the next entry. Returns false, and stays, at the end of the block.
@@ -115,6 +125,7 @@ impl<'a> RunCursor<'a> {
         }
         let data = BlockCursor::start(self.child(table, &index, Kind::Data).await?, direction);
         self.path = Some(Path { table, root, index });
+        data.block.prefetch();
 
         let table = &self.tables[table];
         ensure(direction.precedes(edge, data.entry().sort_key()), "blocks are out of order")

@@ -238,3 +238,29 @@ fn lookups_of_a_batch_wait_for_the_disk_together() {
     };
     assert!(duration(100) * 8 < duration(1));
 }
+
+#[test]
+fn jumping_scan_reads_only_the_first_row_after_each_boundary() {
+    simulate(async |node| {
+        let store = node.open(smallest()).await?;
+        let shard = store.create(b"a")?;
+        write_all(&store, shard, 0..3000, Some(b"value")).await?;
+        store.flush().await?;
+        write_all(&store, shard, (0..30).map(|n| 100 * n), None).await?;
+        for direction in [Direction::Forward, Direction::Reverse] {
+            let scan = Scan { direction, rows_max: 3000, ..Scan::all(shard, TREE) };
+            let all = store.scan(&scan).await?.rows;
+            let jump = |key: &[u8]| {
+                let next = all.iter().position(|row| row.key == key)? + 99;
+                // In reverse, the scan continues before the boundary.
+                let boundary = all.get(next - usize::from(direction == Direction::Reverse))?;
+                Some(boundary.key.to_vec())
+            };
+            let before = store.stats().scanned_entries;
+            let rows = store.scan_jumping(&scan, &jump).await?.rows;
+            assert_eq!(rows, Vec::from_iter(all.iter().step_by(99).cloned()));
+            assert!(store.stats().scanned_entries - before <= 3 * 30);
+        }
+        Ok(())
+    });
+}

@@ -1,13 +1,16 @@
 //! Iterates over the stored documents, or the entries of an index, in several key ranges.
 
 use crate::{
-    failure::{Result, unavailable},
+    failure::{Result, of_store, unavailable},
     index_tree::ENTRIES,
     storage::Storage,
 };
 use bytes::Bytes;
 use millpond_bson::key::Direction;
-use millpond_query::{KeyRange, plan::boundary_after};
+use millpond_query::{
+    KeyRange,
+    plan::{Seeks, boundary_after},
+};
 use millpond_runtime::{Rt, Runtime};
 use millpond_shard::{entry::Entry, indexes::IndexEntry};
 use millpond_store::{Incarnation, Row, Scan, Time};
@@ -18,6 +21,8 @@ const PAGE_ROWS_MAX: usize = 1024;
 const PAGE_BYTES_MAX: usize = 64 * 1024;
 /// Rows of the first page after a seek that has left most of a page unread.
 const SOUGHT_ROWS: usize = 2;
+/// The most distinct values that are read ahead.
+const FIRSTS_MAX: usize = 256;
 /// Rows, read or expected, from which a scan evicts nothing from the store's cache.
 const BULK_ROWS: usize = 1000;
 
@@ -37,6 +42,19 @@ pub(crate) struct Cursor<'a> {
     /// What remains: the rest of a page, and the ranges after it in the order of the scan.
     rows: vec::IntoIter<Row>,
     ranges: VecDeque<KeyRange>,
+    firsts: Option<Box<Firsts>>,
+}
+
+/// The first rows of the next distinct values, which one page of the store has read ahead.
+struct Firsts {
+    seeks: Seeks,
+    /// The boundary after the repeats of the last match.
+    wanted: Option<Vec<u8>>,
+    /// The first of them follows `start`, and each other one the repeats of its predecessor.
+    rows: vec::IntoIter<Row>,
+    start: Option<Vec<u8>>,
+    /// Rows of the next page. Pages grow while all their rows are used.
+    page_rows: usize,
 }
 
 impl<'a> Cursor<'a> {
@@ -64,6 +82,7 @@ impl<'a> Cursor<'a> {
             rows_read: 0,
             rows: vec::IntoIter::default(),
             ranges: ranges.into(),
+            firsts: None,
         }
     }
 
@@ -95,6 +114,17 @@ impl<'a> Cursor<'a> {
         }
         while self.ranges.pop_front_if(|range| !range.skip_to(boundary, self.direction)).is_some() {
         }
+    }
+
+    /// Skips the keys that repeat the distinct fields of a match.
+    pub(crate) fn skip_repeats(&mut self, key: &[u8], seeks: &Seeks) {
+        let Some(boundary) = seeks.after_match(key, self.direction) else { return };
+        self.seek(&boundary);
+        let new = || {
+            let (seeks, rows) = (seeks.clone(), vec::IntoIter::default());
+            Box::new(Firsts { seeks, wanted: None, rows, start: None, page_rows: SOUGHT_ROWS })
+        };
+        self.firsts.get_or_insert_with(new).wanted = Some(boundary);
     }
 
     /// Returns the next key with its version.
@@ -141,7 +171,37 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// Returns the first row of a range that starts after the repeats of a match, if a page has it.
+    async fn first_after_repeats(&mut self, range: &KeyRange) -> Result<Option<Row>> {
+        let direction = self.direction;
+        let start = if direction == Direction::Ascending { &range.start } else { &range.end };
+        let Some(mut firsts) = self.firsts.take_if(|it| it.wanted.as_ref() == Some(start)) else {
+            return Ok(None);
+        };
+        let jump = |key: &[u8]| firsts.seeks.after_match(key, direction);
+        if firsts.start != firsts.wanted || firsts.rows.len() == 0 {
+            let rows_max = if firsts.rows.len() == 0 { firsts.page_rows } else { 1 };
+            let scan = Scan { rows_max, ..self.scan_of(range.clone()) };
+            let page = self.storage.store().scan_jumping(&scan, &jump).await.map_err(of_store)?;
+            firsts.rows = page.rows.into_iter();
+            firsts.page_rows = (4 * rows_max).min(FIRSTS_MAX);
+        }
+        let row = firsts.rows.next();
+        firsts.start = row.as_ref().and_then(|row| jump(&row.key));
+        self.firsts = Some(firsts);
+        Ok(row)
+    }
+
     async fn read_page(&mut self, mut range: KeyRange) -> Result<()> {
+        if self.firsts.is_some()
+            && let Some(row) = Box::pin(self.first_after_repeats(&range)).await?
+        {
+            if range.skip_to(&boundary_after(&row.key, self.direction), self.direction) {
+                self.ranges.push_front(range);
+            }
+            self.rows = vec![row].into_iter();
+            return Ok(());
+        }
         let mut scan = self.scan_of(range.clone());
         scan.rows_max = match self.rows_expected {
             0 => self.page_rows,

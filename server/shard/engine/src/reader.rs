@@ -132,9 +132,7 @@ impl<'a> Reader<'a> {
 
     /// Skips the keys that do not matter after this match.
     pub(crate) fn note_match(&mut self, found: &Found) {
-        if let Some(boundary) = self.seeks.after_match(&found.key, self.direction) {
-            self.cursor.seek(&boundary);
-        }
+        self.cursor.skip_repeats(&found.key, &self.seeks);
     }
 
     /// Whether it is known, without a read, that no key remains.

@@ -60,8 +60,13 @@ pub(crate) struct Documents {
 }
 
 impl Documents {
+    #[inline]
     fn inline(&self, row: usize) -> Option<DocumentRef<'_>> {
-        let value = self.page.value(row);
+        self.held_in(self.page.value(row))
+    }
+
+    #[inline]
+    fn held_in<'v>(&self, value: &'v [u8]) -> Option<DocumentRef<'v>> {
         if self.is_index { IndexEntry::copy_in(value) } else { Entry::inline_document(value) }
     }
 
@@ -103,15 +108,19 @@ impl<'a> RowGroups<'a> {
         let scan = Scan { lower: Bound::Included(range.start.clone().into()), ..self.scan.clone() };
         let page = store.scan_packed(&scan, &range.end).await.map_err(of_store)?;
         let documents = self.complete(page).await?;
-        let (page, rows) = (&documents.page, 0..documents.page.len());
-        let view = |row| documents.inline(row).or_else(|| Some(documents.loaded.get(&row)?.view()));
-        let views = Vec::from_iter(rows.clone().map(|row| view(row).unwrap_or_default()));
-        let (mut batch, mut keys) = (Batch::of(names, &views), Vec::new());
-        let ends = Vec::from_iter(rows.map(|row| {
-            keys.extend_from_slice(page.key(row));
-            keys.len() as u32
-        }));
+        let page = &documents.page;
+        let (mut views, mut ends) =
+            (Vec::with_capacity(page.len()), Vec::with_capacity(page.len()));
+        let mut keys =
+            Vec::with_capacity(page.len() * page.rows().next().map_or(0, |it| it.0.len()));
+        for (row, (key, value)) in page.rows().enumerate() {
+            let loaded = || Some(documents.loaded.get(&row)?.view());
+            views.push(documents.held_in(value).or_else(loaded).unwrap_or_default());
+            keys.extend_from_slice(key);
+            ends.push(keys.len() as u32);
+        }
         keys.shrink_to_fit();
+        let mut batch = Batch::of(names, &views);
         let covered = KeyRange { start: range.start.clone(), end: page.end().to_vec() };
         let earlier = self.kept(&covered.start).filter(|it| it.range == covered);
         earlier.iter().for_each(|earlier| batch.extend(&earlier.batch));
