@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use millpond_bson::{RawField, ValueRef};
 
-use super::{Row, numbering::Numbering};
+use super::{ROWS_MAX, Row, numbering::Numbering};
 use crate::{Result, filter::Comparison};
 
 /// The largest integer below which a double holds every integer.
@@ -48,6 +48,15 @@ impl Column {
     /// Copies the field of each row.
     pub(super) fn of<'a>(rows: impl ExactSizeIterator<Item = RawField<'a>> + Clone) -> Self {
         Self::numbers(rows.clone()).unwrap_or_else(|| Self::dictionary(rows))
+    }
+
+    /// Returns a column with these values in some rows, if all are null or exact as doubles.
+    pub(crate) fn of_numbers<'a>(rows: impl Iterator<Item = (Row, ValueRef<'a>)>) -> Option<Self> {
+        let (mut values, mut kinds) = (vec![f64::NAN; ROWS_MAX], vec![Kind::Missing; ROWS_MAX]);
+        for (row, value) in rows {
+            (values[usize::from(row)], kinds[usize::from(row)]) = as_number(Some(value))?;
+        }
+        Some(Self::Numbers { values, kinds, is_dates: false })
     }
 
     fn numbers<'a>(rows: impl ExactSizeIterator<Item = RawField<'a>>) -> Option<Self> {

@@ -75,6 +75,20 @@ impl Batch {
         self.columns.iter().find(|(other, _)| other == name).map(|(_, column)| &**column)
     }
 
+    pub(crate) fn shared_column(&self, name: &Str) -> Option<Rc<Column>> {
+        self.columns.iter().find(|(other, _)| other == name).map(|(_, column)| Rc::clone(column))
+    }
+
+    /// Returns a batch with the columns that `keeps` accepts, and with further ones.
+    pub(crate) fn with_columns(
+        &self,
+        keeps: impl Fn(&Str) -> bool,
+        mut columns: Vec<(Str, Rc<Column>)>,
+    ) -> Self {
+        columns.extend(self.columns.iter().filter(|(name, _)| keeps(name)).cloned());
+        Self { columns }
+    }
+
     /// Returns those of `rows` that match a filter, whose fields the batch has.
     pub(crate) fn matches(
         &self,

@@ -8,6 +8,7 @@
 
 mod analysis;
 pub(crate) mod calendar;
+mod columns;
 mod format;
 mod operators;
 mod optimizer;

@@ -1,13 +1,13 @@
 //! The accumulators of `$group`. An [`Accumulator`] is parsed once, and has a [`State`] per group.
 
-use std::cmp::Ordering;
+use std::{cmp::Ordering, rc::Rc};
 
 use millpond_bson::{ArrayBuilder, ArrayRef, Document, StrRef, Value, ValueRef};
 
 use super::{options::parse_sort, ranking::Ranking};
 use crate::{
     Context, Error, Expression, Result, Sort,
-    batch::{Batch, Row},
+    batch::{Batch, Column, Row},
     error::fail,
     expression::{
         statistics::{self, Deviation, FIRST_N, MEDIAN, MIN_N, PERCENTILE, Sum},
@@ -188,19 +188,25 @@ impl Accumulator {
     /// Whether [`add_rows`](Self::add_rows) can replace [`add`](Self::add).
     pub(super) fn takes_columns(&self) -> bool {
         use Kind::{Average, Extreme, PartialSum, Sum};
-        let is_number = self.input.as_constant().is_some_and(|it| it.view().is_number());
-        matches!(self.kind, Sum | Average | PartialSum | Extreme(_))
-            && (is_number || self.input.as_field().is_some())
+        matches!(self.kind, Sum | Average | PartialSum | Extreme(_)) && self.input.takes_columns()
     }
 
-    /// Adds rows of a batch that has the field of the input.
+    /// Returns the input for some rows, which a constant does not need. Returns `None` if the rows
+    /// have to be added one by one.
+    pub(super) fn column(&self, batch: &Batch, rows: &[Row]) -> Option<Option<Rc<Column>>> {
+        match self.input.as_constant() {
+            Some(_) => Some(None),
+            None => self.input.column(batch, rows).map(Some),
+        }
+    }
+
+    /// Adds rows of the [`column`](Self::column).
     pub(super) fn add_rows(
         &self,
         state: &mut State,
-        (batch, rows): (&Batch, &[Row]),
+        (column, rows): (Option<&Column>, &[Row]),
         context: &Context,
     ) -> Result<()> {
-        let column = self.input.as_field().and_then(|name| batch.column(name));
         let constant = self.input.as_constant().map(Value::view);
         let mut values = rows.iter().filter_map(|row| column.map_or(constant, |it| it.get(*row)));
         if let State::Sum(sum) = state {

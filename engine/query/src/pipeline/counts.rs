@@ -69,11 +69,11 @@ impl Tally {
         Self { ends: ends.collect(), counts: vec![StageCounts::default(); end + 1] }
     }
 
-    /// Counts a document on its way to the operator `index`.
+    /// Counts documents on their way to the operator `index`.
     #[inline]
-    pub(super) fn count_input(&mut self, index: usize) {
+    pub(super) fn count_inputs(&mut self, index: usize, documents: usize) {
         if let Some(counts) = self.counts.get_mut(index) {
-            counts.returned += 1;
+            counts.returned += documents as u64;
         }
     }
 

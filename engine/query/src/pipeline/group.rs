@@ -109,6 +109,19 @@ impl Group {
     /// Adds the fields that the groups depend on.
     pub(super) fn add_reads(&self, fields: &mut Fields) {
         self.id.expression.add_reads(fields);
+        self.add_reads_of_accumulators(fields);
+    }
+
+    /// Whether the `_id` is the top-level field `name`, which no accumulator reads.
+    pub(super) fn is_only_by(&self, name: &Str) -> bool {
+        let mut fields = Fields::NONE;
+        self.add_reads_of_accumulators(&mut fields);
+        self.id.expression.as_field() == Some(name)
+            && self.id.buckets.is_none()
+            && fields.names().is_some_and(|names| !names.contains(name))
+    }
+
+    fn add_reads_of_accumulators(&self, fields: &mut Fields) {
         for (_, Accumulator { kind, input }) in &self.fields {
             input.add_reads(fields);
             if let Kind::Select { order: Order::Sort(sort), .. } = kind {
@@ -140,14 +153,17 @@ impl Group {
         Some((partial.finish(), merge.finish()))
     }
 
-    pub(super) fn push(
+    /// Adds a document to the group `id`, or else to that of its own `_id`.
+    pub(super) fn push_as(
         &mut self,
+        id: Option<Value>,
         document: &Document,
         bytes_max: usize,
         context: &Context,
     ) -> Result<()> {
         let group = || {
-            let id = self.id.evaluate(document, context).map_err(with_group_code)?;
+            let own = || self.id.evaluate(document, context).map_err(with_group_code);
+            let id = id.map_or_else(own, Ok)?;
             entry_key(id.view(), context).map(|key| (id, key))
         };
         if let Some(overflow) = &mut self.overflow {
@@ -215,6 +231,8 @@ impl Group {
         let keys = fields.names().and_then(|names| batch.select(names));
         let fits = self.overflow.is_none() && batch.memory_bytes() <= BATCH_BYTES_MAX;
         let Some(keys) = keys.filter(|_| fits && self.takes_columns()) else { return Ok(false) };
+        let inputs = self.fields.iter().map(|(_, it)| it.column(batch, rows));
+        let Some(inputs) = inputs.collect::<Option<Vec<_>>>() else { return Ok(false) };
         let parts = keys.partition(rows);
         let firsts = keys.documents(&Vec::from_iter(parts.iter().map(|part| part[0])));
         let id_of = |document| {
@@ -234,9 +252,11 @@ impl Group {
                     bytes,
                     context,
                 )?;
-                for ((_, accumulator), state) in self.fields.iter().zip(states) {
+                for (((_, accumulator), state), input) in
+                    self.fields.iter().zip(states).zip(&inputs)
+                {
                     let other_bytes = *bytes - state.memory_bytes();
-                    accumulator.add_rows(state, (batch, part), context)?;
+                    accumulator.add_rows(state, (input.as_deref(), part), context)?;
                     *bytes = other_bytes + state.memory_bytes();
                 }
             }

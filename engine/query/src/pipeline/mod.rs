@@ -45,7 +45,7 @@ mod transform;
 mod unwind;
 mod window;
 
-use std::collections::VecDeque;
+use std::{borrow::Cow, collections::VecDeque};
 
 use millpond_bson::{ArrayRef, DOCUMENT_BYTES_MAX, Document};
 
@@ -67,6 +67,7 @@ use self::{
     progress::Progress,
     runs::Spool,
     stage::{Flow, Stage},
+    transform::Transform,
 };
 use crate::{
     Context, Error, Result,
@@ -80,6 +81,8 @@ const AHEAD_DOCUMENTS_MAX: usize = 256;
 /// The memory that the stages may hold, unless [`Pipeline::set_memory_limit`] is called.
 pub const MEMORY_BYTES_DEFAULT: usize = 100 << 20;
 
+/// The most projections that take a whole batch in one step.
+const BATCH_PROJECTIONS_MAX: usize = 4;
 /// The size of the largest result.
 const OUTPUT_BYTES_MAX: usize = DOCUMENT_BYTES_MAX + (16 << 10);
 /// The work after which the pipeline pauses: about a millisecond.
@@ -152,7 +155,12 @@ impl Pipeline {
         PhysicalPlan { source, at_router, sink, .. }: PhysicalPlan,
         context: Context,
     ) -> Self {
-        let stages: Vec<_> = at_router.into_iter().flat_map(|stage| stage.operators).collect();
+        let mut stages: Vec<_> = at_router.into_iter().flat_map(|stage| stage.operators).collect();
+        for index in 1..stages.len() {
+            if let [Stage::Unwind(unwind), Stage::Group(group)] = &mut stages[index - 1..=index] {
+                unwind.precede(group);
+            }
+        }
         Self {
             input: Input { is_closed: source == Source::Documents, ..Input::default() },
             stage_bytes: stages.iter().map(Stage::memory_bytes).sum(),
@@ -258,17 +266,28 @@ impl Pipeline {
         }
     }
 
-    /// Gives rows to the first stage, after [`Step::NeedsInput`]. Returns false, and does nothing, if
-    /// they have to be [pushed](Self::push) as documents.
+    /// Gives rows to the leading projections and the group or count after them, after
+    /// [`Step::NeedsInput`]. Returns false, and does nothing, if they have to be [pushed](Self::push)
+    /// as documents.
     fn push_rows(&mut self, batch: &Batch, rows: &[Row]) -> Result<bool> {
-        self.with_stage(0, |stage, _, context| match stage {
-            Stage::Group(group) => group.push_rows(batch, rows, context),
+        let (mut batch, mut index) = (Cow::Borrowed(batch), 0);
+        while let Some(Stage::Transform(Transform::Project(projection))) = self.stages.get(index) {
+            let projected = projection.apply_to_rows(&batch, rows);
+            let Some(projected) = projected.filter(|_| index < BATCH_PROJECTIONS_MAX) else {
+                return Ok(false);
+            };
+            (batch, index) = (Cow::Owned(projected), index + 1);
+        }
+        let is_taken = self.with_stage(index, |stage, _, context| match stage {
+            Stage::Group(group) => group.push_rows(&batch, rows, context),
             Stage::Count(_, count) => {
                 *count += rows.len() as i64;
                 Ok(true)
             }
             _ => Ok(false),
-        })
+        })?;
+        (0..=index).filter(|_| is_taken).for_each(|it| self.tally.count_inputs(it, rows.len()));
+        Ok(is_taken)
     }
 
     /// Returns whether a group or a count takes all input at once, and copies what it keeps.
@@ -368,11 +387,24 @@ impl Pipeline {
 
     /// Makes `document` the one that moves, to the stage `index`.
     fn pass(&mut self, index: usize, document: Document) {
-        self.tally.count_input(index);
+        self.tally.count_inputs(index, 1);
         self.moving = Some((index, document));
     }
 
     fn drain(&mut self, index: usize) -> Result<()> {
+        if let Stage::Unwind(unwind) = &mut self.stages[index]
+            && let Some((document, id)) = unwind.next_id()
+        {
+            self.with_stage(index + 1, |stage, room, context| match stage {
+                Stage::Group(group) => group.push_as(Some(id), &document, room, context),
+                _ => unreachable!("only a group takes ids"),
+            })?;
+            self.tally.count_inputs(index + 1, 1);
+            if let Stage::Unwind(unwind) = &mut self.stages[index] {
+                unwind.advance();
+            }
+            return Ok(());
+        }
         let has_ended = index < self.ended;
         match self
             .with_stage(index, |stage, room, context| stage.advance(has_ended, room, context))?

@@ -161,7 +161,7 @@ impl Stage {
                 return join.push(document, bytes_max, context).map(|()| Flow::Pending);
             }
             Self::Union(_) => return Ok(Flow::Passed),
-            Self::Group(group) => group.push(document, bytes_max, context)?,
+            Self::Group(group) => group.push_as(None, document, bytes_max, context)?,
             Self::Spool(spool) => spool.push(document)?,
         }
         Ok(Flow::Consumed)

@@ -2,8 +2,9 @@
 
 use std::iter::{Enumerate, Peekable};
 
-use millpond_bson::{Document, DocumentRef, IntoItems, Str, ValueRef};
+use millpond_bson::{Document, DocumentRef, IntoItems, Str, Value, ValueRef};
 
+use super::group::Group;
 use crate::{
     Context, Path, Result,
     error::fail,
@@ -24,6 +25,8 @@ pub(super) struct Unwind {
     path: Path,
     preserves_empty: bool,
     index_path: Option<Path>,
+    /// Whether the next stage groups by the item, and reads nothing else of the path.
+    yields_ids: bool,
     /// The document that is being unwound, and its remaining items.
     current: Option<(Document, Peekable<Enumerate<IntoItems>>)>,
 }
@@ -53,7 +56,24 @@ impl Unwind {
             [b'$', path @ ..] => Path::parse(path)?,
             _ => fail!(28818, "the path of $unwind must start with '$', found '{path}'"),
         };
-        Ok(Self { path, preserves_empty, index_path, current: None })
+        Ok(Self { path, preserves_empty, index_path, yields_ids: false, current: None })
+    }
+
+    /// Lets the items go to the next stage as [ids](Self::next_id), if that suffices.
+    pub(super) fn precede(&mut self, group: &Group) {
+        self.yields_ids = self.index_path.is_none()
+            && matches!(self.path.parts(), [name] if group.is_only_by(name));
+    }
+
+    /// Returns the next item with its unchanged document, if that spares [pulling](Self::pull) one.
+    pub(super) fn next_id(&mut self) -> Option<(Document, Value)> {
+        let (document, items) = self.current.as_mut().filter(|_| self.yields_ids)?;
+        items.peek().map(|(_, item)| (document.clone(), item.clone()))
+    }
+
+    /// Passes the item of [`next_id`](Self::next_id).
+    pub(super) fn advance(&mut self) {
+        self.current.iter_mut().for_each(|(_, items)| _ = items.next());
     }
 
     /// Returns the only output for a document without items. Otherwise the output is pulled.

@@ -6,18 +6,25 @@ mod parse;
 mod tree;
 mod write;
 
-use millpond_bson::{Document, DocumentBuilder, ValueRef};
+use millpond_bson::{Document, DocumentBuilder, Str, ValueRef};
 
 use self::{
     parse::{Dialect, Parser},
     tree::{Mode, Rule, Tree},
     write::Writer,
 };
-use crate::{Context, Fields, Path, Result, error::fail, filter};
+use crate::{
+    Context, Fields, Path, Result,
+    batch::{Batch, Row},
+    error::fail,
+    filter,
+};
 
 /// A result up to this size is copied instead of shrunk. Shrinking bypasses the allocator's cache of
 /// small blocks, and took a quarter of the time of a `$set`.
 const COPIED_BYTES_MAX: usize = 1024;
+/// The most rules that take a whole batch in one step.
+const BATCH_RULES_MAX: usize = 16;
 
 /// A parsed projection.
 #[derive(Debug)]
@@ -100,6 +107,27 @@ impl Projection {
             }
             rule.add_computed_reads(fields);
         }
+    }
+
+    /// Whether [`apply_to_rows`](Self::apply_to_rows) can succeed.
+    pub(crate) fn takes_columns(&self) -> bool {
+        let takes = |(_, rule): &(Str, Rule)| match rule {
+            Rule::Compute(expression) => expression.takes_columns(),
+            _ => matches!(rule, Rule::Include | Rule::Exclude),
+        };
+        self.tree.rules().len() <= BATCH_RULES_MAX && self.tree.rules().iter().all(takes)
+    }
+
+    /// Returns the columns of the results for some rows, in any order. Returns `None` if the rows have
+    /// to be projected one by one.
+    pub(crate) fn apply_to_rows(&self, batch: &Batch, rows: &[Row]) -> Option<Batch> {
+        let mut computed = Vec::new();
+        for (name, rule) in self.takes_columns().then(|| self.tree.rules())? {
+            if let Rule::Compute(expression) = rule {
+                computed.push((name.clone(), expression.column(batch, rows)?));
+            }
+        }
+        Some(batch.with_columns(|name| self.keeps(name), computed))
     }
 
     /// Returns the projection of `document`.

@@ -54,6 +54,13 @@ def condition(depth=0):
     return {field: {rng.choice(["$eq", "$ne", "$lt", "$lte", "$gt", "$gte"]): scalar()}}
 
 
+def arithmetic(fields=("$k", "$n")):
+    """Returns an expression whose results and their sums are exact."""
+    operator = rng.choice(["$add", "$subtract", "$multiply", "$divide"])
+    left = arithmetic(fields) if rng.random() < 0.2 else rng.choice(fields)
+    return {operator: [left, rng.choice([2, 0.5] if operator == "$divide" else [*fields, 3, Int64(5)])]}
+
+
 def pipeline():
     """Returns stages, and whether the order of their results is defined."""
     conditions = [{"noise": None}] + [condition() for _ in range(rng.randrange(3))]
@@ -61,7 +68,7 @@ def pipeline():
         conditions.append({"_id": {"$gte": rng.randrange(COUNT), "$lt": rng.randrange(COUNT, 3 * COUNT)}})
     match, field = {"$match": {"$and": conditions}}, lambda: "$" + rng.choice(list(VALUES))
     totals = {"c": {"$sum": 1}, "sum": {"$sum": "$k"}, "avg": {"$avg": "$k"}, "v": {rng.choice(["$min", "$max"]): field()}}
-    match rng.randrange(6):
+    match rng.randrange(8):
         case 0:
             return [match, {"$count": "c"}], True
         case 1:
@@ -73,6 +80,13 @@ def pipeline():
             return [match, {"$unwind": "$m"}, {"$set": {"k": {"$add": ["$k", 1]}}}, {"$group": {"_id": "$m", **totals}}], False
         case 4:
             return [match, {"$sort": {"_id": 1}}, {"$limit": rng.choice([1, 20, 200])}, {"$project": {"k": 1}}], True
+        case 5:
+            numeric = {"$match": {"$or": [{"n": {"$gte": -3, "$lt": 20, "$not": {"$type": "array"}}}, {"n": {"$exists": False}}]}}
+            stage = {rng.choice(["$set", "$project"]): {"k": arithmetic(), "s": "$s"}}
+            extremes = {"sum": {"$sum": "$k"}, "v": {"$max": arithmetic(["$k"])}}
+            return [match, numeric, stage, {"$group": {"_id": "$s", **extremes}}], False
+        case 6:
+            return [match, {"$unwind": "$m"}, {"$group": {"_id": "$m", **totals}}], False
     # The index has all that this reads.
     return [{"$match": {"k": {"$gte": rng.randrange(30)}}}, {"$group": {"_id": None, "c": {"$sum": 1}}}], True
 

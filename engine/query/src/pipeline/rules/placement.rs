@@ -85,8 +85,11 @@ pub(super) fn groups_at_shards(
         [Stage::Group(group)] => group.takes_columns() && last.reads() == Fields::NONE,
         _ => true,
     };
-    let only_filters = logical::leading_filters(earlier) == index;
-    if layout.shards == 1 && !(only_filters && (takes_columns || only_counts)) {
+    let between = &earlier[logical::leading_filters(earlier)..];
+    let computes_columns = |stage: &LogicalStage| matches!(&stage.operators[..], [Stage::Transform(Transform::Project(it))] if it.takes_columns());
+    let pays =
+        takes_columns && between.iter().all(computes_columns) || only_counts && between.is_empty();
+    if layout.shards == 1 && !pays {
         return Ok(false);
     }
     let (partial, merging) = match &last.operators[..] {
