@@ -18,6 +18,7 @@ use std::{net::SocketAddr, time::Duration};
 /// How long a switchover waits for the new home, and how often it looks.
 const MOVE_WITHIN: Duration = Duration::from_secs(25);
 const MOVE_POLL: Duration = Duration::from_millis(20);
+const SPLIT: &str = "its shards were split, merged or moved to another core; copy it with $out";
 
 /// A change of the regions. Each can be repeated after a failure.
 #[derive(Clone, Debug)]
@@ -210,7 +211,12 @@ impl Regions {
         let me = self.core.this_region().ok_or_else(|| unavailable("this region was removed"))?;
         let gaps = self.core.catalog.borrow().all_gaps_of(&topic).cloned().unwrap_or_default();
         let stream = Stream { gaps, ..Stream::new(self.core.rt.rand(), me, &topic, mode, policy) };
-        self.agree(&[Edit::Replicate(name.to_owned(), Box::new(stream))], &[]).await
+        self.agree(&[Edit::Replicate(name.to_owned(), Box::new(stream))], &[]).await?;
+        // From now on the catalog refuses handovers. The agent ends the replication if one came first.
+        match self.was_split(name) {
+            true => Err(refused(format_args!("{name} cannot be replicated: {SPLIT}"))),
+            false => Ok(()),
+        }
     }
 
     async fn check_replicable(&self, topic: &Topic, mode: Mode) -> Result<()> {
@@ -233,7 +239,7 @@ impl Regions {
         } else if has("viewOn") || has("capped") || has(millpond_router::PROJECTION_OPTION) {
             return fail("it is a view, a projection or a capped collection");
         } else if collection.shards.has_handovers() {
-            return fail("its shards were split, merged or moved to another core");
+            return fail(SPLIT);
         }
         let specs = self
             .core

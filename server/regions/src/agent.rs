@@ -9,7 +9,7 @@ use crate::{
 };
 use futures_lite::future::{or, zip};
 use millpond_metadata::catalog::{
-    META_GROUP,
+    META_GROUP, Topic,
     regions::{Definition, Edit, Mode, RegionId, RegionMap, Stream},
 };
 use millpond_node::meta::Change;
@@ -145,6 +145,10 @@ impl Regions {
         for (name, stream) in
             self.streams_where(|it| Some(it.home) == me && it.moving_from.is_none())
         {
+            if self.was_split(&name) {
+                edits.push(Edit::Unreplicate(stream.id));
+                continue;
+            }
             let local = self.local_definition(&name).filter(|it| *it != stream.definition);
             edits.extend(local.map(|local| Edit::Redefine(stream.id, stream.home, local)));
             if !stream.is_seeded && self.has_seeded(&name, &stream, regions).await {
@@ -166,6 +170,12 @@ impl Regions {
             }
         }
         if edits.is_empty() { Ok(()) } else { self.agree(&edits, &[]).await }
+    }
+
+    /// Whether a collection has had a handover. Other regions cannot read its later shards.
+    pub(crate) fn was_split(&self, name: &str) -> bool {
+        let catalog = self.core.catalog.borrow();
+        catalog.topic(name).and_then(Topic::shards).is_some_and(|map| map.changed_at() > 0)
     }
 
     fn local_definition(&self, name: &str) -> Option<Definition> {
