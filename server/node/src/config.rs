@@ -95,10 +95,12 @@ pub struct NodeConfig {
 }
 
 /// Settings of MongoDB's protocol, which every port serves.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MongoConfig {
     /// A further address that serves only this protocol.
     pub listen: Option<SocketAddr>,
+    /// The name under which the nodes appear as a replica set, and not as routers.
+    pub replica_set: Option<String>,
     /// Whether clients may inject failures with `configureFailPoint`.
     pub test_commands: bool,
 }

@@ -58,6 +58,10 @@ pub(super) struct Serve {
     /// that of --listen
     #[arg(long, env = "MILLPOND_MONGO_LISTEN", hide_env_values = true, value_name = "ADDR:PORT")]
     mongo_listen: Option<SocketAddr>,
+    /// Appear to MongoDB clients as the replica set of this name, so that they discover all nodes;
+    /// give it to every node
+    #[arg(long, env = "MILLPOND_REPLICA_SET", hide_env_values = true, value_name = "NAME")]
+    replica_set: Option<String>,
     /// Let MongoDB clients inject failures with configureFailPoint; only for tests
     #[arg(long, env = "MILLPOND_ENABLE_TEST_COMMANDS", hide_env_values = true)]
     enable_test_commands: bool,
@@ -373,6 +377,7 @@ struct File {
     data: Option<PathBuf>,
     listen: Option<SocketAddr>,
     mongo_listen: Option<SocketAddr>,
+    replica_set: Option<String>,
     enable_test_commands: Option<bool>,
     simulate_region_delay: Option<Text<RegionDelay>>,
     advertise: Option<String>,
@@ -499,6 +504,7 @@ impl Serve {
             listen: self.listen.or(file.listen).unwrap_or(local(7400)),
             mongo: MongoConfig {
                 listen: self.mongo_listen.or(file.mongo_listen),
+                replica_set: self.replica_set.or(file.replica_set).filter(|name| !name.is_empty()),
                 test_commands: self.enable_test_commands
                     || file.enable_test_commands.unwrap_or(false),
             },

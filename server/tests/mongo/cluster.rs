@@ -8,6 +8,12 @@ fn retried_writes_take_effect_once_when_leaders_are_killed() {
 }
 
 #[test]
+fn driver_discovers_the_replica_set_and_survives_its_primary() {
+    let mut cluster = Cluster::start_with(3, |_, node| node.set_args(&["--replica-set", "rs0"]));
+    python("cluster.py", &["replica_set", "256MiB"]).drive(&mut cluster);
+}
+
+#[test]
 fn any_node_serves_cursors_and_the_largest_documents() {
     drive("cluster.py", "any_node", 3, "1024MiB");
 }

@@ -4,8 +4,8 @@ use super::{
     backups,
     call::{Call, Result},
     checks, collections, diagnostics, dropped, fail_point, handshake, host, indexes, listings,
-    operations, options, plan_cache, profiler, projections, reads, regions, search_indexes,
-    sessions, settings, sharding, stable_api, status, transactions, users, writes,
+    operations, options, plan_cache, profiler, projections, reads, regions, replica_set,
+    search_indexes, sessions, settings, sharding, stable_api, status, transactions, users, writes,
 };
 use Right::{Anonymous, Cluster, Collection, InHandler, User};
 use millpond_bson::{DocumentBuilder, doc};
@@ -161,6 +161,10 @@ commands! {
     listRoutes => sharding::list_routes, InHandler, [Admin];
     listShards | listshards => sharding::list_shards, Cluster(Describe), [Admin];
 
+    replSetGetStatus => replica_set::status, Cluster(Describe), [Admin];
+    replSetGetConfig => replica_set::config, Cluster(Describe), [Admin];
+    replSetInitiate => replica_set::initiate, User, [Admin];
+
     commitOffsets => transactions::commit_offsets, InHandler, [Transactional];
     commitTransaction => transactions::commit, User, [Admin, Stable, Writes, Ends];
     abortTransaction => transactions::abort, User, [Admin, Stable, Writes, Ends];
@@ -215,7 +219,11 @@ commands! {
 }
 
 /// Commands of MongoDB that are refused by name, with the feature that they belong to.
-const UNSUPPORTED: [(&str, &[&str]); 5] = [
+const UNSUPPORTED: [(&str, &[&str]); 6] = [
+    (
+        "changing a replica set (use `millpond cluster`)",
+        &["replSetReconfig", "replSetStepDown", "replSetFreeze"],
+    ),
     ("refining or removing a shard key", &["refineCollectionShardKey", "unshardCollection"]),
     ("checking on request", &["checkMetadataConsistency"]),
     ("server-side JavaScript", &["mapReduce", "mapreduce"]),

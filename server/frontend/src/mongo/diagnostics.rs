@@ -3,7 +3,8 @@
 
 use super::call::{Call, Reply, Result};
 use millpond_bson::doc;
-use millpond_mongo::{command::diagnostic, reply::describe};
+use millpond_mongo::{command::diagnostic, ensure, reply::describe};
+use millpond_query::Code;
 
 pub(super) async fn ping(call: &Call<'_>) -> Result {
     diagnostic::no_arguments(call.request)?;
@@ -20,6 +21,8 @@ pub(super) async fn client_address(call: &Call<'_>) -> Result {
 }
 
 pub(super) async fn is_router(call: &Call<'_>) -> Result {
+    let is_router = call.frontend.core.config.mongo.replica_set.is_none();
+    ensure!(is_router, Code::COMMAND_NOT_FOUND, "no such command: 'isdbgrid'");
     Ok(doc! {"isdbgrid": 1, "hostname": call.frontend.core.config.advertise.as_str()}.into())
 }
 

@@ -1,6 +1,9 @@
 //! `hello` and authentication. Users belong to the cluster, so `authSource` has no effect.
 
-use super::call::{Call, Reply, Result};
+use super::{
+    call::{Call, Reply, Result},
+    replica_set,
+};
 use crate::{conn::ANONYMOUS, login, sasl::Login};
 use millpond_bson::{Document, Value, doc};
 use millpond_mongo::{
@@ -20,7 +23,9 @@ pub(super) async fn hello(call: &Call<'_>) -> Result {
         conn.set_client(name);
     }
     let id = frontend.connection_id(conn);
-    let mut reply = describe::hello(&hello, id, call.rt().wall_ms(), frontend.frame_bytes_max);
+    let ((is_writable, role), now_ms) = (replica_set::role(call).await?, call.rt().wall_ms());
+    let mut reply = describe::hello(&hello, is_writable, id, now_ms, frontend.frame_bytes_max);
+    reply.append_all(&role);
     if let Some(request) = hello.speculative.filter(|request| request.name() == "saslStart") {
         // Without this field the driver sends the same command again, and receives its error.
         reply.append_some("speculativeAuthenticate", start(call, &request).await.ok());

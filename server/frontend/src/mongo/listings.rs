@@ -1,6 +1,6 @@
 //! Lists and sizes of databases and collections. They include only what the client may describe.
 
-use super::call::{Call, Reply, Result, not_found};
+use super::call::{Call, Reply, Result, not_found, stopped};
 use millpond_bson::{Array, ArrayBuilder, Document, doc};
 use millpond_metadata::{
     catalog::{Collection, Namespace},
@@ -14,7 +14,7 @@ use millpond_mongo::{
 use millpond_query::{Code, Context, Filter, filter::refuse_searches};
 use millpond_resources::evaluator::Movable;
 use millpond_router::{List, PROJECTION_OPTION, SYSTEM_VIEWS, declared_key_of, options_of};
-use millpond_runtime::Rt;
+use millpond_runtime::{CoreId, Rt};
 use millpond_shard::Totals;
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -166,7 +166,29 @@ pub(super) async fn database_stats(call: &Call<'_>) -> Result {
     let collections = visible(call, name).await?;
     let views = collections.iter().filter(|collection| is_view(collection)).count();
     let totals = totals(call, &collections).await?;
-    Ok(describe::database(name, collections.len() - views, views, totals, scale).into())
+    let mut indexes = (0, 0);
+    for collection in collections.iter().filter(|collection| !is_view(collection)) {
+        let all = call.documents().indexes().list_indexes(&collection.namespace).await?;
+        indexes = all.iter().flatten().fold(indexes, |sum, index| (sum.0 + 1, sum.1 + index.bytes));
+    }
+    let mut reply = with_fields(&describe::database(
+        name,
+        collections.len() - views,
+        views,
+        totals,
+        indexes,
+        scale,
+    ));
+    let disk = call
+        .frontend
+        .core
+        .at(CoreId(0), async |core| core.disk_space().await)
+        .await
+        .map_err(stopped)?;
+    let scaled = |bytes: u64| bytes as f64 / f64::from(scale);
+    reply.append("fsUsedSize", scaled(disk.total_bytes.saturating_sub(disk.free_bytes)));
+    reply.append("fsTotalSize", scaled(disk.total_bytes));
+    Ok(reply.into())
 }
 
 pub(super) async fn collection_stats(call: &Call<'_>) -> Result {

@@ -36,6 +36,7 @@ mod profiler;
 mod projections;
 mod reads;
 mod regions;
+mod replica_set;
 mod search_indexes;
 mod sessions;
 mod settings;

@@ -47,8 +47,18 @@ async fn plan_find(call: &Call<'_>, namespace: &Namespace, find: Find) -> Result
             millpond_query::Error::unsupported("reading the buckets of a time series").into()
         );
     }
+    refuse_oplog(namespace)?;
     let options = read_options(call, find.options);
     call.documents().queries().find(namespace, &find.query, &options).await
+}
+
+/// An empty result would tell the reader of an oplog that nothing ever changes.
+fn refuse_oplog(namespace: &Namespace) -> Result<()> {
+    let feature = "reading the oplog (use a change stream, or consume the collection as a topic)";
+    match namespace.as_str() {
+        "local.oplog.rs" => Err(millpond_query::Error::unsupported(feature).into()),
+        _ => Ok(()),
+    }
 }
 
 fn refuse_in_transaction(call: &Call<'_>, is_used: bool, feature: &str) -> Result<()> {
@@ -79,6 +89,7 @@ fn read_options(call: &Call<'_>, options: Options) -> ReadOptions {
 
 pub(super) async fn count(call: &Call<'_>) -> Result {
     let (namespace, find) = (call.namespace()?, read::count(call.request)?);
+    refuse_oplog(&namespace)?;
     let options = read_options(call, find.options);
     let counted = call.documents().queries().count(&namespace, &find.query, &options).await?;
     call.returned.set(1);
@@ -127,6 +138,7 @@ async fn plan_aggregate(call: &Call<'_>, aggregate: Aggregate) -> Result<Query> 
     let (database, stages) = (call.database()?, aggregate.stages.view());
     let input = aggregate.collection.map(|name| Namespace::new(database, &name)).transpose()?;
     input.iter().try_for_each(|input| call.authorize(&[Read], input))?;
+    input.iter().try_for_each(refuse_oplog)?;
     let mut options = read_options(call, aggregate.options);
     options.explains |= aggregate.explain;
     let mut query =

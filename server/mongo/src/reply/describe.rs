@@ -24,17 +24,17 @@ fn document_bytes_max(message_bytes_max: usize) -> i32 {
     DOCUMENT_BYTES_MAX.min(message_bytes_max.saturating_sub(COMMAND_OVERHEAD_BYTES)) as i32
 }
 
-/// Returns the reply of a `mongos` to `hello`. It has no `topologyVersion`, so drivers poll.
+/// Returns the reply to `hello`, without the kind of server. It has no `topologyVersion`, so drivers poll.
 pub fn hello(
     hello: &Hello<'_>,
+    is_writable: bool,
     connection: u64,
     now_ms: i64,
     message_bytes_max: usize,
 ) -> DocumentBuilder {
     let role = if hello.is_legacy { "ismaster" } else { "isWritablePrimary" };
     let mut reply = with_fields(&doc! {
-        role: true,
-        "msg": "isdbgrid",
+        role: is_writable,
         "maxBsonObjectSize": document_bytes_max(message_bytes_max),
         "maxMessageSizeBytes": message_bytes_max as i32,
         "maxWriteBatchSize": STATEMENTS_MAX as i32,
@@ -59,6 +59,8 @@ pub fn hello(
 pub fn build(message_bytes_max: usize) -> Document {
     doc! {
         "version": VERSION,
+        // Programs read this without testing for it.
+        "gitVersion": "unknown",
         "versionArray": [8, 0, 0, 0],
         "millpond": env!("CARGO_PKG_VERSION"),
         "modules": [],
@@ -95,15 +97,17 @@ pub fn collection(name: &str, uuid: Option<[u8; 16]>, options: &Document) -> Doc
     entry.finish()
 }
 
-/// Returns the reply to `dbStats`. All sizes are those of the documents' BSON.
+/// Returns the reply to `dbStats`. The sizes of data are those of the documents' BSON. `indexes` are
+/// the number and the bytes of the secondary ones.
 pub fn database(
     name: &str,
     collections: usize,
     views: usize,
     totals: Totals,
+    (indexes, index_bytes): (usize, u64),
     scale: i32,
 ) -> Document {
-    let size = totals.bytes as f64 / f64::from(scale);
+    let [size, index_size] = [totals.bytes, index_bytes].map(|it| it as f64 / f64::from(scale));
     doc! {
         "db": name,
         "collections": collections as i64,
@@ -112,9 +116,9 @@ pub fn database(
         "avgObjSize": totals.bytes as f64 / totals.documents.max(1) as f64,
         "dataSize": size,
         "storageSize": size,
-        "indexes": collections as i64,
-        "indexSize": 0.0,
-        "totalSize": size,
+        "indexes": (collections + indexes) as i64,
+        "indexSize": index_size,
+        "totalSize": size + index_size,
         "scaleFactor": i64::from(scale),
     }
 }

@@ -51,7 +51,8 @@ impl LeaderCache {
     }
 
     /// Returns the cached leader of a group and its term.
-    pub(crate) fn led_by(&self, group: GroupId) -> Leader {
+    #[must_use]
+    pub fn led_by(&self, group: GroupId) -> Option<(NodeId, Term)> {
         self.leaders.borrow().get(&group)?.leader
     }
 

@@ -55,7 +55,8 @@ impl LogDirs {
     }
 
     /// Whether any driver has recently received a message from `node`.
-    pub(crate) fn is_peer_alive(&self, node: NodeId) -> bool {
+    #[must_use]
+    pub fn is_peer_alive(&self, node: NodeId) -> bool {
         self.drivers().any(|driver| driver.is_peer_alive(node))
     }
 

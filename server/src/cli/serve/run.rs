@@ -217,7 +217,7 @@ impl Settings {
             trust_clock: self.trust_clock,
             connections_max: CONNECTIONS_PER_CORE_MAX,
             security: self.security,
-            mongo: self.mongo,
+            mongo: self.mongo.clone(),
         };
         let pool_threads = cpus.len().div_ceil(2);
         Ok(ServeConfig {

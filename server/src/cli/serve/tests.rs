@@ -32,7 +32,7 @@ fn defaults_need_no_options() {
 fn mongo_listener_is_configured_and_protected_like_the_others() {
     let settings = with_file(&[], "mongo-listen = '127.0.0.1:27017'").expect("valid");
     let listen = Some(SocketAddr::from(([127, 0, 0, 1], 27017)));
-    assert_eq!(settings.mongo, MongoConfig { listen, test_commands: false });
+    assert_eq!(settings.mongo, MongoConfig { listen, ..MongoConfig::default() });
     for refused in ["0.0.0.0:27017", "127.0.0.1:0"] {
         assert!(line(&["--mongo-listen", refused]).settings().is_err(), "{refused}");
     }

@@ -36,6 +36,40 @@ def consumed(topic):
     return sorted(documents, key=lambda document: document["_id"])
 
 
+def replica_set():
+    client = pymongo.MongoClient(NODES[0].address, replicaSet="rs0", heartbeatFrequencyMS=500)
+    counters, admin = client.test.counters, client.admin
+    states = lambda: sorted(it["stateStr"] for it in admin.command("replSetGetStatus")["members"])
+    with fails(23):
+        admin.command("replSetInitiate")
+    with fails(115):
+        client.local["oplog.rs"].find_one()
+    hosts = [it["host"] for it in admin.command("replSetGetConfig")["config"]["members"]]
+    assert hosts == [node.address for node in NODES], hosts
+    counters.insert_many({"_id": key, "n": 0} for key in "ab")
+    add = lambda key, session=None: counters.update_one({"_id": key}, {"$inc": {"n": 1}}, session=session)
+    for _ in range(2):
+        until(lambda: states() == ["PRIMARY", "SECONDARY", "SECONDARY"] and len(client.secondaries) == 2)
+        primary = next(node for node in NODES if node.address == admin.command("hello")["me"])
+        attempts = []
+
+        def transfer(session):
+            attempts.append(add("a", session))
+            if len(attempts) == 1:
+                primary.request("kill")
+            add("b", session)
+
+        with client.start_session() as session:
+            session.with_transaction(transfer)
+        until(lambda: states() == ["(not reachable/healthy)", "PRIMARY", "SECONDARY"])
+        add("a")
+        primary.request("start")
+    with client.start_session() as session:
+        add("b", session)
+        followers = counters.with_options(read_preference=pymongo.ReadPreference.SECONDARY)
+        assert [it["n"] for it in followers.find(session=session)] == [4, 3]
+
+
 def failover():
     orders = pymongo.MongoClient([node.address for node in NODES]).test.orders
     orders.insert_many({"_id": -key, "n": 0} for key in range(1, 201))
