@@ -64,6 +64,8 @@ impl Uses {
     pub(crate) const METADATA: Self = Self(8);
     /// `$text`.
     pub(crate) const TEXT: Self = Self(16);
+    /// `$near`, which only the first stage can have.
+    pub(crate) const NEAR: Self = Self(32);
 
     pub(crate) fn has_any(self, of: Self) -> bool {
         self.0 & of.0 != 0

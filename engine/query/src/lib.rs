@@ -17,6 +17,7 @@
 //! | `sort`, `distinct`, `storage` | sort keys, distinct values, the rules for stored documents |
 //! | `expression` | aggregation expressions |
 //! | `text` | text indexes and `$text` |
+//! | `geo` | geospatial conditions, distances and cells |
 //! | `filter` | query operators, and the `_id` ranges that they imply |
 //! | `batch` | the fields of many documents as columns; filters and top-k on them |
 //! | `projection` | projections of `find`; `$project`, `$addFields`, `$unset` |
@@ -38,6 +39,7 @@ mod error;
 mod expression;
 mod fallible;
 pub mod filter;
+pub mod geo;
 pub mod index;
 mod metadata;
 mod path;

@@ -18,6 +18,9 @@ pub(crate) const VECTOR_SCORE: &str = "vectorSearchScore";
 pub(crate) const SCORE: &str = "score";
 /// The name of the explanation of the score of `$rankFusion`.
 pub(crate) const SCORE_DETAILS: &str = "scoreDetails";
+/// The names of the distance that `$near` has found, and of the location that has it.
+pub(crate) const NEAR_DISTANCE: &str = "geoNearDistance";
+pub(crate) const NEAR_POINT: &str = "geoNearPoint";
 
 /// The metadata of the current document, by name.
 #[derive(Clone, Debug, Default)]
@@ -55,7 +58,7 @@ impl Metadata {
     pub(crate) fn provides(&self, name: &str) -> Result<bool> {
         match name {
             _ if self.0.borrow().contains_key(name) => Ok(true),
-            TEXT_SCORE | SCORE | SCORE_DETAILS | "geoNearDistance" | "geoNearPoint" => {
+            TEXT_SCORE | SCORE | SCORE_DETAILS | NEAR_DISTANCE | NEAR_POINT => {
                 fail!(40218, "the query requires the metadata '{name}', which is not available")
             }
             VECTOR_SCORE

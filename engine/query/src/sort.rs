@@ -13,7 +13,7 @@ use crate::{
     argument::lenient_integer,
     dependencies::Uses,
     error::fail,
-    metadata::{SCORE, TEXT_SCORE, VECTOR_SCORE},
+    metadata::{NEAR_DISTANCE, SCORE, TEXT_SCORE, VECTOR_SCORE},
     path::array_index,
 };
 
@@ -76,6 +76,11 @@ impl Sort {
         let mut fields = rest.map_or_else(Vec::new, |rest| rest.fields);
         fields.insert(0, (first, Direction::Ascending));
         Self { fields }
+    }
+
+    /// Returns the ascending order by the distance that `$near` has measured.
+    pub(crate) fn nearest_first() -> Result<Self> {
+        Ok(Self::after(Path::split(format!("{META}.{NEAR_DISTANCE}"))?, None))
     }
 
     /// Returns the fields, the most significant first.
@@ -177,7 +182,7 @@ fn score_path(spec: DocumentRef<'_>) -> Result<Option<Path>> {
     match kind.as_str() {
         _ if spec.len() > 1 => fail!(Code::FAILED_TO_PARSE, "$meta must be the only field"),
         Some("randVal" | "searchScore") => Ok(None),
-        Some(name @ (SCORE | TEXT_SCORE | VECTOR_SCORE | "geoNearDistance")) => {
+        Some(name @ (SCORE | TEXT_SCORE | VECTOR_SCORE | NEAR_DISTANCE)) => {
             Path::split(format!("{META}.{name}")).map(Some)
         }
         _ => fail!(31138, "cannot sort by the metadata {kind}"),

@@ -187,16 +187,23 @@ impl Plan {
         self.matcher.query(self.sort.as_ref(), &self.hints)
     }
 
+    /// Whether the statement changes only the match with the lowest [rank](Self::rank).
+    #[must_use]
+    pub fn is_ranked(&self) -> bool {
+        self.sort.is_some() || !self.multi && self.filter().near().is_some()
+    }
+
     /// Returns the sort key of a match, or `None` if the document does not match.
     pub fn rank(&self, document: &Document) -> Result<Option<Vec<u8>>> {
-        match &self.sort {
-            _ if !self.matcher.matches(document)? => Ok(None),
-            Some(sort) => {
-                let rank = sort.key(document, &self.matcher.context)?;
-                Ok(self.rank_max.as_ref().is_none_or(|max| rank[..] <= max[..]).then_some(rank))
+        let rank = match &self.sort {
+            _ if !self.matcher.matches(document)? => return Ok(None),
+            Some(sort) => Some(sort.key(document, self.context())?),
+            None if self.is_ranked() => {
+                self.filter().distance(document, self.context())?.map(key::encode)
             }
-            None => Ok(Some(Vec::new())),
-        }
+            None => return Ok(Some(Vec::new())),
+        };
+        Ok(rank.filter(|rank| self.rank_max.as_ref().is_none_or(|max| rank[..] <= max[..])))
     }
 
     /// Makes [`Plan::evaluate`] accept only a document that still has the rank it was chosen for.

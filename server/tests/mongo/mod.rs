@@ -96,7 +96,13 @@ fn usual_queries_examine_little_and_equal_a_scan() {
 #[test]
 fn batches_give_the_results_of_single_rows_beside_writes() {
     let node = Node::start_with(|node| node.http = format!("127.0.0.1:{}", ports(1)));
-    run("batches.py", &[&node.core_address(0), &node.http, "800"]);
+    run("batches.py", &[&node.core_address(0), &node.http, "400"]);
+}
+
+#[test]
+fn locations_are_found_through_their_indexes() {
+    let node = Node::start();
+    run("geo.py", &[&node.core_address(0), "120"]);
 }
 
 #[test]

@@ -38,6 +38,14 @@ fn batches() {
     });
 }
 
+#[test]
+fn locations() {
+    let queries = std::env::var("OPERATIONS").unwrap_or_else(|_| "1500".into());
+    beside_mongodb(|mongod, node| {
+        Program::python("mongo", "geo.py", &[&node.core_address(0), &queries, mongod]).run();
+    });
+}
+
 /// The benchmark fails if a work fails or the results differ. Its figures are ignored.
 #[test]
 fn benchmark_gets_the_same_results_from_both_systems() {

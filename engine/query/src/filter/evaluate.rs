@@ -207,6 +207,7 @@ impl<'a> Matcher<'a> {
                 dividend.is_some_and(|dividend| dividend.wrapping_rem(*divisor) == *remainder)
             }
             Predicate::Bits(bits) => bits.matches(value, self.context)?,
+            Predicate::Geo(test) => test.matches(value, self.context)?,
             Predicate::Size(size) => {
                 self.context.charge(items().byte_len() / 16)?;
                 value.as_array().is_some() && items().iter().take(size + 1).count() == *size

@@ -14,12 +14,14 @@ mod text;
 mod tree;
 mod types;
 
-use crate::{Context, Fields, Path, Result, dependencies::Uses, metadata::TEXT_SCORE};
+use crate::{
+    Context, Error, Fields, Path, Result, dependencies::Uses, geo::Near, metadata::TEXT_SCORE,
+};
 use millpond_bson::{Document, ValueRef, key};
 
 pub use self::{
     bits::BitTest,
-    parse::refuse_searches,
+    parse::{has_near, refuse_searches},
     ranges::KeyRange,
     report::report,
     schema::Schema,
@@ -53,11 +55,19 @@ impl Default for Filter {
 }
 
 impl Filter {
-    /// Parses a filter. Refuses `$where` and the geospatial operators.
+    /// Parses a filter. Refuses `$where`.
     pub fn parse(spec: &Document, context: &Context) -> Result<Self> {
         let _evaluation = context.begin();
         let has_text = has_text(spec.view())?;
-        let root = Parser::new(context).filter(spec.view())?;
+        let (root, uses) = context.noting(|| Parser::new(context).filter(spec.view()));
+        let root = root?;
+        if uses.has_any(Uses::NEAR) {
+            let count = root.leaves().iter().filter_map(|leaf| leaf.as_near()).count();
+            if count > 1 || has_text || !root.conjuncts().iter().any(|it| it.as_near().is_some()) {
+                let rule = "a filter can have one $near, not below $or or $not, and not with $text";
+                return Err(Error::bad_value(rule));
+            }
+        }
         if has_text {
             context.note(Uses::TEXT);
             context.metadata().set_score(TEXT_SCORE, 0.0);
@@ -113,6 +123,17 @@ impl Filter {
     /// Returns whether the filter has no condition.
     pub fn is_empty(&self) -> bool {
         matches!(&self.root, Node::And(nodes) if nodes.is_empty())
+    }
+
+    /// Returns the path and the argument of its `$near`, which also orders the matches.
+    pub fn near(&self) -> Option<(&Path, &Near)> {
+        self.root.conjuncts().iter().find_map(Node::as_near)
+    }
+
+    /// Returns how far a document is from the point of [`near`](Self::near), if within its limits.
+    pub fn distance(&self, document: &Document, context: &Context) -> Result<Option<f64>> {
+        let Some((path, near)) = self.near() else { return Ok(None) };
+        Ok(near.measure(document, path, context)?.map(|(distance, _)| distance))
     }
 
     /// Returns the conditions.

@@ -4,8 +4,13 @@ use millpond_bson::{DocumentRef, Number, StrRef, ValueRef};
 
 use super::{BitTest, Comparison, Node, Predicate, RegexTest, Schema, TypeSet, ValueSet};
 use crate::{
-    Code, Context, Error, Expression, Path, Pattern, Result, dependencies::Uses, error::fail,
-    expression::Implied, path::is_operator, text::TextSearch,
+    Code, Context, Error, Expression, Path, Pattern, Result,
+    dependencies::Uses,
+    error::fail,
+    expression::Implied,
+    geo::{Area, GeoTest, Near},
+    path::is_operator,
+    text::TextSearch,
 };
 
 /// Up to this length, `$all` searches for each of its values in turn.
@@ -188,11 +193,23 @@ impl<'a> Parser<'a> {
     /// Parses operators on the field at `path` or, without a path, on an array item.
     fn operators(self, path: Option<&Path>, spec: DocumentRef<'_>) -> Result<Node> {
         let leaf = |predicate| self.leaf(path.cloned(), predicate);
+        if let Some((name, _)) = spec.first().filter(|(name, _)| Near::is_operator(name)) {
+            if self.is_restricted {
+                fail!(5626500, "{name} is not allowed in this context");
+            } else if self.in_elem_match {
+                fail!(Code::BAD_VALUE, "{name} must be a condition of the whole filter");
+            }
+            self.context.note(Uses::NEAR);
+            return leaf(Predicate::Geo(Box::new(GeoTest::Near(Near::parse(spec, self.context)?))));
+        }
         let (mut nodes, mut has_regex) = (Vec::new(), false);
         for (name, argument) in spec {
             nodes.push(match name.as_bytes() {
                 b"$regex" | b"$options" if std::mem::replace(&mut has_regex, true) => continue,
                 b"$regex" | b"$options" => leaf(self.regex_operator(spec)?)?,
+                b"$geoWithin" | b"$within" | b"$geoIntersects" => {
+                    leaf(Predicate::Geo(Box::new(GeoTest::Area(Area::parse(spec, self.context)?))))?
+                }
                 b"$not" => self.negation(path, argument)?,
                 b"$all" => self.all_of(path, argument)?,
                 b"$elemMatch" => leaf(self.elem_match(argument)?)?,
@@ -237,11 +254,7 @@ impl<'a> Parser<'a> {
             b"$bitsAllSet" | b"$bitsAllClear" | b"$bitsAnySet" | b"$bitsAnyClear" => {
                 BitTest::parse(name, argument, self.context).map(Predicate::Bits)
             }
-            b"$near" | b"$nearSphere" | b"$geoNear" if self.is_restricted => {
-                fail!(5626500, "{name} is not allowed in this context")
-            }
-            b"$near" | b"$nearSphere" | b"$geoNear" | b"$geoWithin" | b"$within"
-            | b"$geoIntersects" => Err(Error::unsupported(name)),
+            _ if Near::is_operator(&name) => fail!(Code::BAD_VALUE, "{name} must come first"),
             _ => fail!(Code::BAD_VALUE, "unknown operator: {name}"),
         }
     }
@@ -386,15 +399,23 @@ pub fn refuse_searches(spec: DocumentRef<'_>) -> Result<()> {
                 let branches = argument.as_array().unwrap_or_default().iter();
                 branches.filter_map(ValueRef::as_document).try_for_each(refuse_searches)?;
             }
-            _ => {
-                let first = as_operators(argument).and_then(DocumentRef::first);
-                if let Some((name, _)) = first
-                    && matches!(name.as_bytes(), b"$near" | b"$nearSphere" | b"$geoNear")
-                {
-                    fail!(5626500, "{name} is not allowed in this context");
-                }
-            }
+            _ if is_near(argument) => fail!(5626500, "$near is not allowed in this context"),
+            _ => {}
         }
     }
     Ok(())
+}
+
+fn is_near(condition: ValueRef<'_>) -> bool {
+    as_operators(condition).and_then(DocumentRef::first).is_some_and(|it| Near::is_operator(&it.0))
+}
+
+/// Returns whether the specification of a filter has `$near` among its conditions.
+pub fn has_near(spec: DocumentRef<'_>) -> bool {
+    spec.iter().any(|(name, argument)| match argument {
+        ValueRef::Array(parts) if name == "$and" => {
+            parts.iter().filter_map(ValueRef::as_document).any(has_near)
+        }
+        _ => is_near(argument),
+    })
 }

@@ -12,7 +12,11 @@ use std::{
 use millpond_bson::{Str, Value};
 
 use super::{BitTest, Schema, TypeSet, ValueSet};
-use crate::{Expression, Path, Pattern, text::TextSearch};
+use crate::{
+    Expression, Path, Pattern,
+    geo::{GeoTest, Near},
+    text::TextSearch,
+};
 
 /// A condition on a document or, inside `$elemMatch`, on an array item.
 #[derive(Debug)]
@@ -64,6 +68,8 @@ pub enum Predicate {
     },
     /// `$bitsAllSet` and its three relatives.
     Bits(BitTest),
+    /// A geospatial operator.
+    Geo(Box<GeoTest>),
     /// `$size`.
     Size(usize),
     /// `$elemMatch` with operators on the item itself.
@@ -145,6 +151,16 @@ impl Node {
     pub fn as_equality(&self) -> Option<(&Path, &Value)> {
         match self {
             Self::Field(path, Predicate::Compare(Comparison::Eq, value)) => Some((path, value)),
+            _ => None,
+        }
+    }
+
+    /// Returns the path and the argument of a `$near`.
+    pub fn as_near(&self) -> Option<(&Path, &Near)> {
+        match self {
+            Self::Field(path, Predicate::Geo(test)) if let GeoTest::Near(near) = &**test => {
+                Some((path, near))
+            }
             _ => None,
         }
     }

@@ -9,7 +9,7 @@ use millpond_bson::{
     key::{self, Direction},
 };
 
-use crate::{Context, Path, Result, error::fail, path::array_index};
+use crate::{Context, Path, Result, error::fail, geo::Grid, path::array_index};
 
 /// The longest key. With the longest `_id` it fits a key of the store.
 const KEY_BYTES_MAX: usize = 47 << 10;
@@ -28,13 +28,15 @@ pub(crate) struct Field {
 }
 
 /// What a key holds of a field.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Form {
     Value,
     /// A hash of the value, which supports only tests for equality.
     Hash,
     /// A path, in ascending order, and the value at it.
     Wildcard,
+    /// The number of each cell that its locations have; null if there is none.
+    Geo(Grid),
 }
 
 impl Field {
@@ -188,14 +190,18 @@ impl super::Index {
         if self.wildcard.is_some() {
             return self.visit_wildcard(document, &walk, &mut cursors, visit);
         }
+        let mut repeated = ArrayFields::default();
         walk.expand(&cursors, &mut |walk, cursors| {
             let is_missing = |cursor: &Cursor<'_>| matches!(cursor, Cursor::Value(None));
             if self.is_sparse && cursors.iter().all(is_missing) {
                 return Ok(());
             }
+            if self.is_geospatial() {
+                return walk.visit_cells(cursors, &mut repeated, visit);
+            }
             visit(walk.encode(cursors, b"")?, cursors)
         })?;
-        Ok(walk.arrays)
+        Ok(ArrayFields(walk.arrays.0 | repeated.0))
     }
 
     fn visit_wildcard<'a>(
@@ -268,7 +274,11 @@ impl Walk<'_> {
             let Some(child) = child else { return Ok(Cursor::Value(None)) };
             value = child;
         }
-        let Some(items) = value.as_array() else { return Ok(Cursor::Value(Some(value))) };
+        // An array can be one location.
+        let is_whole = matches!(self.fields[position].form, Form::Geo(_));
+        let Some(items) = value.as_array().filter(|_| !is_whole) else {
+            return Ok(Cursor::Value(Some(value)));
+        };
         self.note_array(position).map(|()| Cursor::Array(items, &[]))
     }
 
@@ -325,6 +335,38 @@ impl Walk<'_> {
             self.expand(&entered, visit)?;
         }
         Ok(())
+    }
+
+    /// Passes a key for each combination of cells to `visit`, and none without a location. Adds the
+    /// fields with several cells to `repeated`.
+    fn visit_cells(
+        &self,
+        cursors: &[Cursor<'_>],
+        repeated: &mut ArrayFields,
+        visit: &mut Visit<'_>,
+    ) -> Result<()> {
+        let (mut keys, mut has_location) = (vec![Vec::new()], false);
+        for (position, (field, cursor)) in self.fields.iter().zip(cursors).enumerate() {
+            let mut parts = Vec::new();
+            if let Form::Geo(grid) = field.form {
+                let cells = grid.cells_of(cursor.value(), self.context)?;
+                parts.extend(cells.into_iter().map(|cell| key::encode(ValueRef::Int64(cell))));
+                has_location |= !parts.is_empty();
+                repeated.0 |= u32::from(parts.len() > 1) << position;
+                parts.extend(parts.is_empty().then(|| key::encode(ValueRef::Null)));
+            } else {
+                self.context.charge_for(cursor.value())?;
+                parts.push(field.encode(self.context.key(cursor.value())));
+            }
+            if keys.len() * parts.len() * (keys[0].len() + parts[0].len()) > KEYS_BYTES_MAX {
+                fail!(17280, "the document has too many keys for a geospatial index");
+            }
+            self.context.charge(20 * keys.len() * parts.len())?;
+            let extend =
+                |key: &Vec<u8>| Vec::from_iter(parts.iter().map(|it| [&key[..], it].concat()));
+            keys = keys.iter().flat_map(extend).collect();
+        }
+        keys.into_iter().filter(|_| has_location).try_for_each(|key| visit(key, cursors))
     }
 
     /// Returns the key of these values. `path` is that of the wildcard field's value.

@@ -19,7 +19,7 @@ pub(crate) use self::{
     search::Search,
     wildcard::Wildcard,
 };
-use crate::{Code, Collator, Context, Filter, Result, error::fail};
+use crate::{Code, Collator, Context, Filter, Result, error::fail, geo::Grid};
 
 /// The name of the index on `_id`, which is the order of the documents themselves.
 pub const ID_INDEX: &str = "_id_";
@@ -83,6 +83,23 @@ impl Index {
         self.search.is_some()
     }
 
+    /// Returns whether this is a `2d` or a `2dsphere` index. It lacks documents without a location.
+    pub fn is_geospatial(&self) -> bool {
+        self.grids().next().is_some()
+    }
+
+    /// Returns whether a specification is that of a [geospatial](Self::is_geospatial) index.
+    pub fn describes_geospatial(spec: &Document) -> bool {
+        let mut kinds = spec.get("key").and_then(ValueRef::as_document).unwrap_or_default().iter();
+        kinds.any(|(_, kind)| matches!(kind.as_str(), Some("2d" | "2dsphere")))
+    }
+
+    fn grids(&self) -> impl Iterator<Item = Grid> {
+        self.fields
+            .iter()
+            .filter_map(|it| if let Form::Geo(grid) = it.form { Some(grid) } else { None })
+    }
+
     fn is_for_text(&self) -> bool {
         matches!(self.search, Some(Search::Text(_)))
     }
@@ -136,7 +153,9 @@ impl Index {
         let is_alike = self.has_pattern(&new.pattern)
             && SIGNATURE.iter().all(|name| is_equal(name.as_bytes()));
         let mut options = self.spec.iter().chain(&new.spec).map(|(name, _)| name);
-        let is_same = options.all(|name| name == "v" || name == "background" || is_equal(&name));
+        let is_ignored =
+            |name: &[u8]| matches!(name, b"v" | b"background" | b"2dsphereIndexVersion");
+        let is_same = options.all(|name| is_ignored(&name) || is_equal(&name));
         let code = match (self.name == new.name, is_alike) {
             (true, true) if is_same => return Ok(true),
             _ if self.is_for_text() && new.is_for_text() => Code::INDEX_OPTIONS_CONFLICT,
@@ -154,6 +173,7 @@ impl Index {
         const PROBE: &str = "aZ9 _-é ß ω я א ع あ 中 한 😀";
         let mut probe = Vec::new();
         key::append_with(&mut probe, PROBE, Direction::Ascending, self.context().collator());
+        probe.extend(self.grids().flat_map(Grid::fingerprint));
         // Wildcard indexes have begun to note the paths of their arrays.
         let version = KEYS_VERSION + (u64::from(self.wildcard.is_some()) << 32);
         xxhash_rust::xxh3::xxh3_64_with_seed(&probe, version)

@@ -14,12 +14,14 @@ use crate::{
     Code, Collator, Context, Error, Filter, Path, Result,
     error::fail,
     filter::{Node, Predicate},
+    geo::Grid,
     path::is_operator,
     vector::VectorIndex,
 };
 
 const FIELDS_MAX: usize = 32;
 const SPEC_BYTES_MAX: usize = 16 << 10;
+const SPHERE_VERSION: &str = "2dsphereIndexVersion";
 const INVALID: Code = Code::CANNOT_CREATE_INDEX;
 
 impl Index {
@@ -40,7 +42,7 @@ impl Index {
         else {
             fail!(Code::FAILED_TO_PARSE, "an index requires 'key' and 'name'");
         };
-        let fields = parse_pattern(pattern)?;
+        let fields = parse_pattern(pattern, &options)?;
         let collator = parse_collation(spec.get("collation"), default_collation)?;
         let is_id = matches!(&fields[..], [one] if one.path.is_id() && one.form == Form::Value);
         if is_id {
@@ -54,6 +56,9 @@ impl Index {
         let mut normal = DocumentBuilder::new();
         normal.append("v", version).append("key", pattern).append("name", name);
         normal.append_all(&options).append_some("collation", collator.as_ref().map(Collator::spec));
+        let is_spherical = fields.iter().any(|field| field.form == Form::Geo(Grid::Sphere));
+        let lacks_version = is_spherical && !options.contains_key(SPHERE_VERSION);
+        normal.append_some(SPHERE_VERSION, lacks_version.then_some(3));
         let partial = options.get("partialFilterExpression").and_then(ValueRef::as_document);
         let index = Self {
             spec: normal.finish(),
@@ -134,6 +139,18 @@ impl Index {
         } else if hashed > 0 && self.refuses_duplicates() {
             fail!(16764, "a hashed index cannot be unique");
         }
+        let is_flat = |field: &Field| matches!(field.form, Form::Geo(Grid::Plane { .. }));
+        let (flat, grids) =
+            (self.fields.iter().filter(|it| is_flat(it)).count(), self.grids().count());
+        if grids > 0 && (hashed > 0 || self.wildcard.is_some() || flat > 0 && flat < grids) {
+            fail!(INVALID, "an index cannot have fields of two special types");
+        } else if flat > 1 {
+            fail!(16800, "an index can have only one 2d field");
+        } else if flat > 0 && !is_flat(&self.fields[0]) {
+            fail!(16801, "the 2d field must be the first of its index");
+        } else if flat > 0 && self.collator.is_some() {
+            fail!(INVALID, "a 2d index cannot have a collation");
+        }
         Ok(())
     }
 }
@@ -171,8 +188,21 @@ fn check_option<'a>(name: StrRef<'_>, value: ValueRef<'a>) -> Result<Option<Valu
         b"weights" | b"default_language" | b"language_override" | b"textIndexVersion" => {
             fail!(INVALID, "'{name}' requires a text index")
         }
-        b"2dsphereIndexVersion" | b"bits" | b"min" | b"max" => {
-            return Err(Error::unsupported("a geospatial index"));
+        // Only the bounds change the keys. The others are listed, and have no effect.
+        b"min"
+        | b"max"
+        | b"bits"
+        | b"2dsphereIndexVersion"
+        | b"coarsestIndexedLevel"
+        | b"finestIndexedLevel" => {
+            expect(value.is_number(), "a number")?;
+            let is_up_to = |max| value.as_i32().is_some_and(|it| (1..=max).contains(&it));
+            if name == "bits" && !is_up_to(32) {
+                fail!(Code::INVALID_OPTIONS, "'bits' must be from 1 to 32");
+            } else if name == SPHERE_VERSION && !is_up_to(4) {
+                fail!(INVALID, "'{name}' must be from 1 to 4");
+            }
+            Some(value)
         }
         _ => fail!(Code::INVALID_INDEX_SPECIFICATION_OPTION, "unknown index option '{name}'"),
     })
@@ -213,16 +243,16 @@ fn check_id_index(
     Ok(())
 }
 
-fn parse_pattern(pattern: DocumentRef<'_>) -> Result<Vec<Field>> {
+fn parse_pattern(pattern: DocumentRef<'_>, options: &Document) -> Result<Vec<Field>> {
     if pattern.is_empty() {
         fail!(INVALID, "the key pattern of an index cannot be empty");
     } else if pattern.len() > FIELDS_MAX {
         fail!(13103, "an index can have at most {FIELDS_MAX} fields");
     }
-    pattern.iter().map(|(name, order)| parse_field(name, order)).collect()
+    pattern.iter().map(|(name, order)| parse_field(name, order, options)).collect()
 }
 
-fn parse_field(name: StrRef<'_>, order: ValueRef<'_>) -> Result<Field> {
+fn parse_field(name: StrRef<'_>, order: ValueRef<'_>, options: &Document) -> Result<Field> {
     let path = Path::split(name)?;
     let is_wildcard = path.parts().last().is_some_and(|last| last == WILDCARD);
     let plain = &path.parts()[..path.parts().len() - usize::from(is_wildcard)];
@@ -234,8 +264,15 @@ fn parse_field(name: StrRef<'_>, order: ValueRef<'_>) -> Result<Field> {
             (if is_wildcard { Form::Wildcard } else { Form::Value }, number.is_negative())
         }
         (_, Some("hashed")) if !is_wildcard => (Form::Hash, false),
-        (_, Some("2d" | "2dsphere")) if !is_wildcard => {
-            return Err(Error::unsupported("a geospatial index"));
+        (_, Some("2dsphere")) if !is_wildcard => (Form::Geo(Grid::Sphere), false),
+        (_, Some("2d")) if !is_wildcard => {
+            let bound =
+                |name, default| options.get(name).and_then(ValueRef::as_f64).unwrap_or(default);
+            let (min, max) = (bound("min", -180.0), bound("max", 180.0));
+            if !(min < max && (max - min).is_finite()) {
+                fail!(Code::INVALID_OPTIONS, "'min' and 'max' must be finite, and ascend");
+            }
+            (Form::Geo(Grid::Plane { min, max }), false)
         }
         (_, Some("wildcard")) if !is_wildcard => fail!(7246202, "a wildcard key ends with $**"),
         _ => fail!(INVALID, "the index key '{name}' needs a number other than 0 or an index type"),

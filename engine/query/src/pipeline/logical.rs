@@ -95,6 +95,11 @@ impl LogicalPlan {
         }
     }
 
+    /// Returns whether the query needs only the nearest matches, whose distance the shards estimate.
+    pub fn needs_only_nearest(&self) -> bool {
+        self.scan.limit.is_some() && self.scan_filter().is_some_and(|it| it.near().is_some())
+    }
+
     /// Returns whether each result has the `_id` of an input.
     pub fn keeps_ids(&self) -> bool {
         self.stages.iter().rev().skip(usize::from(self.sink.is_some())).all(LogicalStage::keeps_id)
@@ -131,7 +136,7 @@ pub struct ScanPlan {
     pub ids: IdSelection,
     /// The order that makes a sort of the query unnecessary.
     pub sort: Option<Sort>,
-    /// The number of matches, in that order, after which the query ends.
+    /// The number of matches, in that order or in that of a `$near`, after which the query ends.
     pub limit: Option<u64>,
     /// The number of matches, in that order, that the query drops unread.
     pub skip: u64,
@@ -299,7 +304,7 @@ impl LogicalStage {
 
     /// Returns whether a shard gets the same results from the text of the stage as the router.
     pub(super) fn is_portable(&self) -> bool {
-        !self.uses.has_any(Uses::RANDOM | Uses::ROUTER | Uses::METADATA | Uses::TEXT)
+        !self.uses.has_any(Uses::RANDOM | Uses::ROUTER | Uses::METADATA | Uses::TEXT | Uses::NEAR)
     }
 
     fn all(&self, holds: impl Fn(&Stage) -> bool) -> bool {

@@ -17,6 +17,7 @@ mod densify;
 mod facet;
 mod fill;
 mod fusion;
+mod geo_near;
 mod granularity;
 mod group;
 mod join;

@@ -9,6 +9,7 @@ use super::{
     densify::Densify,
     facet::Facet,
     fill::Fill,
+    geo_near,
     group::Group,
     join::{Checked, Join, Union},
     keyed,
@@ -54,6 +55,9 @@ impl LogicalPlan {
     pub fn find(find: &Find, context: &Context) -> Result<Self> {
         let _evaluation = context.begin();
         let filter = LogicalStage::filter(&find.filter, context)?;
+        let near =
+            filter.as_filter().map(|it| geo_near::after_filter(it, find.sort.is_empty(), context));
+        let near = near.transpose()?.flatten();
         let (projection, uses) =
             context.noting(|| Projection::parse_find(&find.projection, &find.filter, context));
         let projection = projection?.map(|it| Stage::Transform(Transform::Project(it)));
@@ -67,6 +71,7 @@ impl LogicalPlan {
         let number = |count: u64| Number::narrowest(i64::try_from(count).unwrap_or(i64::MAX));
         let stages = [
             filter.as_filter().is_some_and(|filter| !filter.is_empty()).then_some(filter),
+            near,
             sort.transpose()?,
             (find.skip > 0)
                 .then(|| LogicalStage::plain("$skip", number(find.skip), Stage::Skip(find.skip))),
@@ -95,6 +100,8 @@ impl LogicalPlan {
             }
             if plan.sink.is_some() {
                 fail!(40601, "$out and $merge can only be the last stage of a pipeline");
+            } else if name == "$geoNear" {
+                plan.stages.extend(geo_near::parse(spec, context)?);
             } else if name == "$sortByCount" {
                 plan.stages.extend(sort_by_count(spec, context)?);
             } else {
@@ -162,7 +169,10 @@ fn stage(name: StrRef<'_>, spec: ValueRef<'_>, context: &Context) -> Result<Stag
         _ => Err(refuse(code, "an integer that is not negative")),
     };
     Ok(match name.as_bytes() {
-        b"$match" => Stage::Match(Filter::parse(&document(15959)?, context)?),
+        b"$match" => match Filter::parse(&document(15959)?, context)? {
+            filter if filter.near().is_none() => Stage::Match(filter),
+            _ => fail!(5626500, "$near is not allowed in this context; use $geoNear"),
+        },
         b"$sort" => Stage::sort(options::parse_sort(&document(15973)?, context)?),
         b"$group" => Stage::Group(Box::new(Group::parse(&document(15947)?, context)?)),
         b"$skip" => Stage::Skip(number(5107200)?),

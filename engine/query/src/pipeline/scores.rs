@@ -26,9 +26,9 @@ pub(super) enum Treatment {
 impl Treatment {
     pub(super) fn of(stage: &[u8]) -> Self {
         match stage {
-            b"$addFields" | b"$graphLookup" | b"$limit" | b"$lookup" | b"$match" | b"$project"
-            | b"$rankFusion" | b"$redact" | b"$replaceRoot" | b"$replaceWith" | b"$set"
-            | b"$skip" | b"$unset" | b"$unwind" | b"$vectorSearch" => Self::Passes,
+            b"$addFields" | b"$geoNear" | b"$graphLookup" | b"$limit" | b"$lookup" | b"$match"
+            | b"$project" | b"$rankFusion" | b"$redact" | b"$replaceRoot" | b"$replaceWith"
+            | b"$set" | b"$skip" | b"$unset" | b"$unwind" | b"$vectorSearch" => Self::Passes,
             b"$sample" | b"$sort" => Self::Reorders,
             b"$bucket" | b"$facet" | b"$group" | b"$sortByCount" => Self::Consumes,
             _ => Self::Loses,

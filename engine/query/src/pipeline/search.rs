@@ -20,6 +20,7 @@ pub(super) fn check_later(name: StrRef<'_>, spec: ValueRef<'_>) -> Result<()> {
             fail!(17313, "$match with $text can only be the first stage of a pipeline")
         }
         b"$vectorSearch" => fail!(40602, "{name} can only be the first stage of a pipeline"),
+        b"$geoNear" => fail!(40603, "{name} can only be the first stage of a pipeline"),
         b"$rankFusion" => fail!(10170100, "{name} can only be the first stage of a pipeline"),
         _ => Ok(()),
     }

@@ -21,7 +21,12 @@ use super::{
     unwind::Unwind,
     window::Window,
 };
-use crate::{Context, Filter, Result, Sort, metadata::VECTOR_SCORE, vector::VectorSearch};
+use crate::{
+    Context, Filter, Path, Result, Sort,
+    geo::Near,
+    metadata::{NEAR_DISTANCE, NEAR_POINT, VECTOR_SCORE},
+    vector::VectorSearch,
+};
 
 #[derive(Debug)]
 pub(super) enum Stage {
@@ -29,6 +34,8 @@ pub(super) enum Stage {
     Match(Filter),
     /// Gives each document its exact score. A sort and a limit follow.
     Nearest(Box<VectorSearch>),
+    /// Gives each document the distance of its nearest location at a path.
+    Near(Box<(Path, Near)>),
     Fusion(Box<Fusion>),
     Transform(Transform),
     /// Holds the number of documents that remain to be skipped.
@@ -108,6 +115,12 @@ impl Stage {
             Self::Nearest(search) => {
                 if let Some(score) = search.score(document, context)? {
                     context.metadata().set_score(VECTOR_SCORE, score);
+                    return Ok(Flow::Passed);
+                }
+            }
+            Self::Near(search) => {
+                if let Some((distance, point)) = search.1.measure(document, &search.0, context)? {
+                    context.metadata().set(doc! {(NEAR_DISTANCE): distance, (NEAR_POINT): point});
                     return Ok(Flow::Passed);
                 }
             }

@@ -1,15 +1,16 @@
 //! Stages that turn each document into exactly one. Only these may be part of an update.
 
-use millpond_bson::{ArrayRef, Document, Value, ValueRef};
+use millpond_bson::{ArrayRef, Document, Value, ValueRef, doc};
 
-use super::{options, scores};
+use super::{options, scores, unwind::with_path};
 use crate::{
-    Context, Expression, Projection, Result,
+    Context, Expression, Path, Projection, Result,
     error::fail,
     expression::{
         syntax::{Signature, required},
         writer::check_depth,
     },
+    metadata::{NEAR_DISTANCE, NEAR_POINT},
 };
 
 const REPLACE_ROOT: Signature = Signature::new(40229, 40415, &[required("newRoot", 40414)]);
@@ -21,6 +22,38 @@ pub(super) enum Transform {
     /// The two stages around a sort of documents with metadata.
     AttachMetadata,
     DetachMetadata,
+    Distances(Box<Distances>),
+}
+
+/// What `$geoNear` writes of the metadata, and where.
+#[derive(Debug)]
+pub(super) struct Distances {
+    pub(super) distance: Option<Path>,
+    pub(super) location: Option<Path>,
+    pub(super) multiplier: f64,
+}
+
+impl Distances {
+    fn write(&self, document: &Document, context: &Context) -> Result<Document> {
+        let [distance, point] =
+            [NEAR_DISTANCE, NEAR_POINT].map(|it| context.metadata().get(it.as_bytes()));
+        let distance =
+            distance.and_then(|it| it.view().as_f64()).map(|it| Value::from(it * self.multiplier));
+        let mut result = document.clone();
+        for (path, value) in [(&self.distance, &distance), (&self.location, &point)] {
+            if let Some(path) = path {
+                result = with_path(
+                    result.view(),
+                    path.parts(),
+                    value.as_ref().map(Value::view),
+                    context,
+                )?;
+            }
+        }
+        check_depth((&result).into(), context)?;
+        context.metadata().set(doc! {(NEAR_DISTANCE): distance, (NEAR_POINT): point});
+        Ok(result)
+    }
 }
 
 impl Transform {
@@ -51,6 +84,7 @@ impl Transform {
             }
             Self::AttachMetadata => scores::attach(document, context),
             Self::DetachMetadata => scores::detach(document, context),
+            Self::Distances(distances) => distances.write(document, context),
             Self::Replace(root) => {
                 let result = into_document(root.evaluate(document, context)?)?;
                 // A small part would keep all of `document` in memory, unaccounted for.

@@ -96,6 +96,8 @@ impl Query<'_> {
         let _evaluation = self.context.begin();
         if self.filter.root().text().is_some() {
             return Ok(vec![self.by_text(indexes)?]);
+        } else if self.filter.near().is_some() {
+            return Ok(vec![self.by_distance(indexes, f64::INFINITY)?]);
         } else if let Some(hint) = &self.hints.hint {
             return Ok(vec![self.hinted(hint, indexes)?]);
         } else if self.has_limits() {
@@ -124,7 +126,7 @@ impl Query<'_> {
         let is_on_id = |node: &Node| matches!(node, Node::Field(path, _) if path.is_id());
         let is_ordered = self.sort.is_none_or(|sort| sort.id_direction(self.context).is_some());
         match self.hints.hint {
-            _ if self.has_limits() || self.filter.root().text().is_some() => false,
+            _ if self.has_limits() || self.requires_index() => false,
             Some(Hint::Natural(_)) => true,
             Some(_) => false,
             None if self.distinct.is_some_and(|path| !path.is_id()) => {
@@ -132,6 +134,41 @@ impl Query<'_> {
             }
             None if self.filter.root().conjuncts().iter().all(is_on_id) && is_ordered => true,
             None => self.filter.id_key().is_some(),
+        }
+    }
+
+    /// Returns whether the filter has an operator that fails without its index.
+    pub fn requires_index(&self) -> bool {
+        self.filter.root().text().is_some() || self.filter.near().is_some()
+    }
+
+    /// Returns the plan for a filter with `$near`. It reads at least the matches up to the distance
+    /// `reach`, in any order.
+    pub fn by_distance(&self, indexes: &[Available], reach: f64) -> Result<Access> {
+        let (_evaluation, conditions) = (self.context.begin(), self.filter.root().conditions());
+        let near = conditions.iter().find(|condition| condition.as_near().is_some());
+        let is_hinted =
+            |it: &&Available| self.hints.hint.as_ref().is_none_or(|hint| hint.names(&it.index));
+        if self.has_limits() || matches!(self.hints.hint, Some(Hint::Natural(_))) {
+            fail!(Code::BAD_VALUE, "$near excludes min, max and $natural");
+        }
+        let mut all = Vec::new();
+        for available in indexes.iter().filter(is_hinted) {
+            let mut scanner = Scanner::new(available, self.context);
+            scanner.reach = reach;
+            if near.map_or(Ok(false), |near| scanner.serves(near))? {
+                let scan = scanner.scan(&conditions, 0)?;
+                let found = scan
+                    .is_complete
+                    .then(|| (scan.bounded, self.by_index(available, &scanner, scan)));
+                all.extend(found);
+            }
+        }
+        match all.into_iter().max_by_key(|(bounded, _)| *bounded) {
+            Some((_, access)) => Ok(access),
+            None => {
+                fail!(Code::NO_QUERY_EXECUTION_PLANS, "unable to find index for $geoNear query")
+            }
         }
     }
 

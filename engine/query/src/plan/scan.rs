@@ -1,7 +1,7 @@
 //! What one index can do for a query: the keys to read, and their order.
 
 use millpond_bson::{
-    Document, Str, StrRef, Type,
+    Document, Str, StrRef, Type, ValueRef,
     key::{self, Direction},
 };
 
@@ -14,10 +14,12 @@ use super::{
 use crate::{
     Context, KeyRange, Path, Result, Sort,
     error::fail,
+    fallible::any,
     filter::{
         Node, Predicate,
         ranges::{intersection, union},
     },
+    geo::Grid,
     index::{Field, Form, Wildcard},
     path::array_index,
 };
@@ -82,11 +84,13 @@ pub(super) struct Scanner<'a> {
     available: &'a Available,
     query: &'a Context,
     index: Context,
+    /// The distance beyond which the matches of a `$near` do not matter.
+    pub(super) reach: f64,
 }
 
 impl<'a> Scanner<'a> {
     pub(super) fn new(available: &'a Available, query: &'a Context) -> Self {
-        Self { available, query, index: available.index.context() }
+        Self { available, query, index: available.index.context(), reach: f64::INFINITY }
     }
 
     /// Returns the keys that hold all documents of the index which satisfy `conditions`. Of several
@@ -95,6 +99,7 @@ impl<'a> Scanner<'a> {
         let (index, arrays) = (&self.available.index, self.available.arrays);
         let (mut scan, mut is_present, mut uses) =
             (Scan::default(), false, Vec::<ArrayUse<'_>>::new());
+        let mut has_location = false;
         for (position, field) in index.fields.iter().enumerate() {
             if let (Form::Wildcard, Some(wildcard)) = (field.form, &index.wildcard) {
                 let (bounds, path) = self.wildcard_bounds(field, wildcard, conditions)?.unzip();
@@ -104,6 +109,16 @@ impl<'a> Scanner<'a> {
                 continue;
             }
             let (path, has_arrays) = (field.path.parts(), arrays.contains(position));
+            if let Form::Geo(grid) = field.form {
+                // Two conditions below one array may hold for different items, which no key joins.
+                let is_taken = has_arrays && uses.iter().any(|it| it.paths[0][0] == path[0]);
+                let found = self.cell_bounds(field, grid, conditions)?;
+                has_location |= found.is_some();
+                let (condition, bounds) = found.filter(|_| !is_taken).unzip();
+                uses.extend(condition.map(|condition| ArrayUse { condition, paths: vec![path] }));
+                scan.fields.push(bounds.map(|bounds| (Vec::new(), bounds)));
+                continue;
+            }
             let subject = self.subject(path, has_arrays);
             let found = match uses.iter_mut().find(|it| has_arrays && it.paths[0][0] == path[0]) {
                 Some(shared) if shared.extends_to(path) => {
@@ -136,13 +151,46 @@ impl<'a> Scanner<'a> {
             None => true,
         };
         let needs_value = index.is_sparse || index.wildcard.is_some();
-        scan.is_complete = is_implied && (is_present || !needs_value);
+        scan.is_complete = is_implied
+            && if index.is_geospatial() { has_location } else { is_present || !needs_value };
         (scan.ranges, scan.bounded) =
             self.join(&scan.fields).map(|(ranges, count)| (union(ranges), count))?;
         let is_fixed = |it: &&Option<FieldBounds>| matches!(it, Some((_, Bounds::Points(keys))) if keys.len() == 1);
         scan.fixed = scan.fields.iter().take_while(is_fixed).count();
         scan.repeats = (scan.fixed..index.fields.len()).any(|at| arrays.contains(at));
         Ok(scan)
+    }
+
+    /// Returns a geospatial condition on a field, and the cells in which its matches are. A `$near`
+    /// comes first.
+    fn cell_bounds<'n>(
+        &self,
+        field: &Field,
+        grid: Grid,
+        conditions: &[&'n Node],
+    ) -> Result<Option<(&'n Node, Bounds)>> {
+        let nearest = conditions.iter().filter(|it| it.as_near().is_some());
+        for condition in nearest.chain(conditions) {
+            if let Node::Field(path, Predicate::Geo(test)) = condition
+                && *path == field.path
+                && let Some(cells) = test.cells(grid, self.reach, self.query)?
+            {
+                let key = |cell: &i64| key::encode(ValueRef::Int64(*cell));
+                let keys = cells
+                    .iter()
+                    .map(|it| KeyRange { start: key(it.start()), end: successor(&key(it.end())) });
+                return Ok(Some((condition, Bounds::Ranges(union(keys.collect())))));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the index has the locations that a `$near` measures.
+    pub(super) fn serves(&self, near: &Node) -> Result<bool> {
+        any(&self.available.index.fields, |field| match field.form {
+            Form::Geo(grid) => Ok(self.cell_bounds(field, grid, &[near])?.is_some()),
+            _ => Ok(false),
+        })
     }
 
     fn subject<'s>(&'s self, path: &'s [Str], has_arrays: bool) -> Subject<'s> {
@@ -339,6 +387,7 @@ impl<'a> Scanner<'a> {
                     || bounds.is_none() && !self.subject(field.path.parts(), true).has_positions()
             };
             !index.is_sparse
+                && !index.is_geospatial()
                 && !scan.fields.is_empty()
                 && index.fields.iter().zip(&scan.fields).all(is_free)
         };

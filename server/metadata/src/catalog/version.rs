@@ -27,6 +27,8 @@ impl ClusterVersion {
     pub const MERGED_SCANS: Self = Self(3);
     /// Shards hand their keys over to others.
     pub const HANDOVERS: Self = Self(3);
+    /// Shards have `2d` and `2dsphere` indexes.
+    pub const GEOSPATIAL: Self = Self(3);
 }
 
 impl fmt::Display for ClusterVersion {

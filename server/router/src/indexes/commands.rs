@@ -11,7 +11,10 @@ use crate::{
     target::Target,
 };
 use millpond_bson::{Document, doc, key::Direction};
-use millpond_metadata::catalog::{Namespace, regions::Mode};
+use millpond_metadata::{
+    catalog::ClusterVersion,
+    catalog::{Namespace, regions::Mode},
+};
 use millpond_query::{Code, Error, index::Index, plan::Hint, plan::IndexFilter};
 use millpond_shard::{
     indexes::{IndexCommand, IndexStatus},
@@ -69,6 +72,11 @@ impl Indexes<'_> {
         namespace: &Namespace,
         indexes: &[Index],
     ) -> Result<(usize, usize)> {
+        let is_finalized = self.router.catalog.borrow().version() >= ClusterVersion::GEOSPATIAL;
+        if !is_finalized && indexes.iter().any(Index::is_geospatial) {
+            let message = "a geospatial index needs a cluster whose upgrade is finalized";
+            return Err(DocumentError::failed(Code::CANNOT_CREATE_INDEX, message));
+        }
         let target = self.existing(namespace).await?;
         indexes.iter().try_for_each(|index| {
             check_shard_key(shard_key_of(&target.collection).as_ref(), index)

@@ -4,16 +4,19 @@ use super::Indexes;
 use crate::{cursors::List, error::Result, target::Target};
 use millpond_bson::{Document, ValueRef, doc};
 use millpond_metadata::catalog::Namespace;
-use millpond_query::{text::TextIndex, vector::VectorIndex};
+use millpond_query::{index::Index, text::TextIndex, vector::VectorIndex};
 use millpond_shard::indexes::{IndexCommand, IndexStatus};
 
 impl Indexes<'_> {
-    /// Returns the specifications of the text and vector indexes that a query can use.
+    /// Returns the specifications of the text, vector and geospatial indexes that a query can use.
     pub(crate) async fn search_indexes(self, target: Option<&Target>) -> Result<Vec<Document>> {
         let first = target.filter(|target| !target.is_view()).map(|target| target.first_shard());
         let lists = self.command_shards(first, IndexCommand::List).await?;
         let is_usable = |index: &IndexStatus| {
-            index.is_ready && (index.is_for_vectors() || TextIndex::is_described_by(&index.spec))
+            let is_described = [TextIndex::is_described_by, Index::describes_geospatial]
+                .iter()
+                .any(|is| is(&index.spec));
+            index.is_ready && (index.is_for_vectors() || is_described)
         };
         let all = lists.into_iter().flatten().flatten();
         Ok(all.filter(is_usable).map(|index| index.spec.detach()).collect())

@@ -19,7 +19,7 @@ use millpond_query::{
     pipeline::{Layout, LogicalPlan, ScanKind, ScanOrder},
     plan::Hint,
 };
-use millpond_shard::{Order, PlanRequest, key::ShardKey};
+use millpond_shard::{Order, PlanRequest, ReadConcern, key::ShardKey};
 
 impl Queries<'_> {
     /// Returns a query that reads the input of `plan`, and has no stages yet.
@@ -35,6 +35,11 @@ impl Queries<'_> {
         let Some(target) = target else {
             return Ok((self.scan(namespace, None, Vec::new(), None, options), Layout::UNSTORED));
         };
+        // The shards bound the distance by the matches of one time.
+        let is_bounded = plan.needs_only_nearest() && self.snapshot_time(options.concern).is_none();
+        let at_one_time =
+            is_bounded.then(|| ReadOptions { concern: ReadConcern::Snapshot, ..options.clone() });
+        let options = at_one_time.as_ref().unwrap_or(options);
         let request = needs_plan(plan, context, options).then(|| {
             Box::new(PlanRequest {
                 can_merge: self.router.catalog.borrow().version() >= ClusterVersion::MERGED_SCANS,

@@ -8,7 +8,7 @@ use super::{
 use crate::{cursors::Cursor, error::Result, parser::ReadOptions, reservation::Reservation};
 use millpond_bson::{Array, Document, array};
 use millpond_metadata::catalog::Namespace;
-use millpond_query::{Distinct, Path, pipeline::Find};
+use millpond_query::{Distinct, Path, filter::has_near, pipeline::Find};
 use millpond_resources::{Activity, MemoryPermit, evaluator::Movable};
 use millpond_runtime::Rt;
 use millpond_shard::CommitTime;
@@ -91,6 +91,7 @@ impl Queries<'_> {
             return Ok(Counting::Totals(Computed { value, time, snapshot: None, permit: None }));
         }
         if find.limit.is_none()
+            && !has_near(find.filter.view())
             && self.metadata().resolve(namespace).await?.is_some_and(|it| !it.is_view())
         {
             let stages = array![{ "$match": &find.filter }, { "$count": "n" }];

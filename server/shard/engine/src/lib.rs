@@ -57,6 +57,7 @@ mod page_filter;
 mod past;
 mod plan_cache;
 mod planner;
+mod proximity;
 mod read;
 mod reader;
 mod recent;

@@ -4,7 +4,7 @@
 //! finishes. The winner is cached for queries of the same shape, and stays while it finishes within
 //! a multiple of what it first took.
 
-use crate::{execution::Execution, failure::Result, legs::Legs, plan_cache::Winner};
+use crate::{execution::Execution, failure::Result, legs::Legs, plan_cache::Winner, proximity};
 use millpond_bson::Document;
 use millpond_query::{
     index::ArrayFields,
@@ -48,9 +48,18 @@ impl Planner<'_> {
         it: &mut Movable<S>,
     ) -> Result<Choice> {
         let shard = self.shard;
-        let waits = it.query().hints.hint.is_some() || it.query().filter.root().text().is_some();
+        let waits = it.query().hints.hint.is_some() || it.query().requires_index();
         let indexes = self.available(waits).await?;
-        let mut candidates = self.candidates(it, &indexes).await?;
+        let nearest = self
+            .limit
+            .zip(self.time)
+            .filter(|_| self.is_snapshot && it.query().filter.near().is_some());
+        let mut candidates = match nearest {
+            Some((limit, time)) => {
+                vec![Box::pin(proximity::plan(shard, it, &indexes, limit, time)).await?]
+            }
+            None => self.candidates(it, &indexes).await?,
+        };
         if candidates.len() > 1 {
             let winner = self.winner(it, &candidates).await?;
             candidates[..=winner].rotate_right(1);
@@ -67,7 +76,7 @@ impl Planner<'_> {
     }
 
     /// Returns the indexes that the statement may use. A new leader may still be building some,
-    /// which only a statement with a hint or `$text` waits for.
+    /// which only a statement with a hint, `$text` or `$near` waits for.
     async fn available(&self, waits: bool) -> Result<Vec<Available>> {
         let (set, mut all) = (self.shard.indexes().await?, Vec::new());
         let storage = self.shard.replica.storage();

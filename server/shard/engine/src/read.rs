@@ -61,7 +61,7 @@ pub(crate) async fn plan(shard: &Execution<'_>, request: PlanRequest) -> Result<
     }
     let search_indexes = shard.search_indexes().await?;
     let (limit, explains) = (request.limit, request.explains);
-    let is_snapshot = matches!(request.concern, ReadConcern::At(_));
+    let is_snapshot = matches!(request.concern, ReadConcern::At(_) | ReadConcern::Snapshot);
     let planner = Planner { shard, time: Some(time), is_snapshot, limit, explains };
     let parse = move |effort| Read::parse(&request, search_indexes.clone(), time, seed, effort);
     let mut read = Movable::new(shard.evaluator.parse(parse).await?);

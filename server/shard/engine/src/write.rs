@@ -339,7 +339,7 @@ impl<'a> Writer<'a> {
         let _upsert;
         if id.is_none() && is_alone && plan.upsert {
             _upsert = locks.lock(Resource::Upsert(crc32c::crc32c(filter.as_bytes()))).await;
-        } else if id.is_none() && is_alone && plan.query().sort.is_some() {
+        } else if id.is_none() && is_alone && plan.is_ranked() {
             shard.search_lock.set(Some(locks.lock(Resource::Search).await));
         }
         let mut retries_left = if is_alone { UPSERT_RETRIES_MAX } else { 0 };
@@ -373,7 +373,7 @@ impl<'a> Writer<'a> {
         let planner = Planner { shard, time, is_snapshot: time.is_some(), limit, explains: false };
         let access = planner.choose(plan).await?.access;
         self.examined.plan.get_or_insert_with(|| PlanSummary::of(&access));
-        if plan.query().sort.is_none() {
+        if !plan.is_ranked() {
             let mut candidates = Candidates::new(shard, access).await?;
             while let Some((candidate, _)) = candidates.next(plan).await? {
                 if self.modify_document(plan, &candidate.key).await? == Found::Match && !plan.multi

@@ -99,8 +99,6 @@ def cursor_continues_on_another_core():
 def missing_features_are_refused():
     with fails(115):
         shop.command("create", "refused", encryptedFields={"fields": []})
-    with fails(115):
-        orders.create_index([("city", "2dsphere")])
     with fails(263), client.start_session() as session, session.start_transaction():
         shop.create_collection("refused", session=session)
     with fails(59):

@@ -31,10 +31,6 @@ KNOWN = {
         "undocumented: the reply has createdCollectionAutomatically although no index was created",
     ),
     "indexes/definitions/drop *": ("d45eb068", "undocumented: the reply lacks msg"),
-    "indexes/definitions/geospatial": (
-        "a4b12a00",
-        "docs/indexes.md: geospatial indexes are refused",
-    ),
     "indexes/replies/createIndexes": ("b8b11440", "undocumented: the reply lacks commitQuorum"),
     "indexes/unique_keys/collation": (
         "28df9731",

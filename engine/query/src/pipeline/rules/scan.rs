@@ -25,6 +25,13 @@ pub(super) fn scan_order(plan: &mut LogicalPlan, _: &Context) -> Result<bool> {
     let rest = &plan.stages[logical::leading_filters(&plan.stages)..];
     (plan.scan.sort, plan.scan.limit) = match logical::leading_sort(rest) {
         Some((sort, limit)) => (Some(sort.clone()), limit),
+        None if rest.first().is_some_and(|first| first.name == "$geoNear") => {
+            let later =
+                rest[0].operators.iter().position(|it| matches!(it, Stage::Sort(..))).map(|sort| {
+                    rest[0].operators[sort + 1..].iter().chain(logical::operators(&rest[1..]))
+                });
+            (None, later.and_then(stage::demand))
+        }
         None => (None, stage::demand(logical::operators(rest))),
     };
     if let Some([Stage::Skip(count), ..]) =
