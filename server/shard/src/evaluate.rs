@@ -67,7 +67,10 @@ impl Matcher {
 
     /// Whether the filter accepts a document.
     pub fn matches(&self, document: &Document) -> Result<bool> {
-        self.filter.matches(document, &self.context)
+        let Self { filter, context } = self;
+        // The limits of `$near` apply to the nearest location of the document.
+        Ok(filter.matches(document, context)?
+            && (filter.near().is_none() || filter.distance(document, context)?.is_some()))
     }
 }
 

@@ -51,7 +51,7 @@ impl Column {
     }
 
     /// Returns a column with these values in some rows, if all are null or exact as doubles.
-    pub(crate) fn of_numbers<'a>(rows: impl Iterator<Item = (Row, ValueRef<'a>)>) -> Option<Self> {
+    pub(super) fn of_numbers<'a>(rows: impl Iterator<Item = (Row, ValueRef<'a>)>) -> Option<Self> {
         let (mut values, mut kinds) = (vec![f64::NAN; ROWS_MAX], vec![Kind::Missing; ROWS_MAX]);
         for (row, value) in rows {
             (values[usize::from(row)], kinds[usize::from(row)]) = as_number(Some(value))?;

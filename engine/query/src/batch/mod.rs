@@ -12,11 +12,11 @@ mod top;
 use std::{ops::Range, rc::Rc};
 
 use bytes::Bytes;
-use millpond_bson::{Document, DocumentBuilder, DocumentRef, FieldFinder, RawField, Str};
+use millpond_bson::{Document, DocumentBuilder, DocumentRef, FieldFinder, RawField, Str, ValueRef};
 
 use self::numbering::Numbering;
 pub(crate) use self::{column::Column, top::Top};
-use crate::{Context, Filter, Result};
+use crate::{Context, Expression, Filter, Result};
 
 /// The most documents of a batch.
 pub const ROWS_MAX: usize = 1024;
@@ -75,8 +75,19 @@ impl Batch {
         self.columns.iter().find(|(other, _)| other == name).map(|(_, column)| &**column)
     }
 
-    pub(crate) fn shared_column(&self, name: &Str) -> Option<Rc<Column>> {
-        self.columns.iter().find(|(other, _)| other == name).map(|(_, column)| Rc::clone(column))
+    /// Returns a column with the results of an expression in `rows`. Returns `None` if they have to be
+    /// evaluated one by one.
+    pub(crate) fn compute(&self, expression: &Expression, rows: &[Row]) -> Option<Rc<Column>> {
+        if let Some(name) = expression.as_field() {
+            return self.columns.iter().find(|(other, _)| other == name).map(|it| Rc::clone(&it.1));
+        }
+        let field = |name: &Str| {
+            let column = self.column(name)?;
+            Some(rows.iter().map(|row| column.get(*row).unwrap_or_default()).collect())
+        };
+        let results = expression.for_rows(rows.len(), &field)?.into_iter();
+        let values = results.map(|result| result.map_or(ValueRef::Null, ValueRef::from));
+        Column::of_numbers(rows.iter().copied().zip(values)).map(Rc::new)
     }
 
     /// Returns a batch with the columns that `keeps` accepts, and with further ones.

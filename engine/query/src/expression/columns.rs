@@ -1,37 +1,35 @@
-//! Computes basic arithmetic for many rows of a batch at once.
+//! Computes basic arithmetic for many rows at once.
 //!
 //! It gives up where the evaluator of single rows would fail, and on operands other than numbers.
 
-use std::rc::Rc;
-
-use millpond_bson::{Number, ValueRef};
+use millpond_bson::{Number, Str, ValueRef};
 
 use super::{
     Expression,
     tree::{Node, Variable},
 };
-use crate::batch::{Batch, Column, Row};
 
 /// The most operands and operators. This bounds the time for a batch.
 const NODES_MAX: usize = 16;
 
 /// An operator with two operands. Returns `None` if it fails.
 type Arithmetic = fn(Number, Number) -> Option<Number>;
+/// Returns the value of a top-level field in each row, unless it is not known.
+type Operands<'a, 'v> = &'a dyn Fn(&Str) -> Option<Vec<ValueRef<'v>>>;
 
 impl Expression {
-    /// Whether [`column`](Self::column) can succeed.
+    /// Whether [`for_rows`](Self::for_rows) can succeed.
     pub(crate) fn takes_columns(&self) -> bool {
         count_nodes(&self.root).is_some_and(|nodes| nodes <= NODES_MAX)
     }
 
-    /// Returns a column that has the results for `rows`, unless it gives up.
-    pub(crate) fn column(&self, batch: &Batch, rows: &[Row]) -> Option<Rc<Column>> {
-        if let Some(name) = self.as_field() {
-            return batch.shared_column(name);
-        }
-        let results = numbers(&self.root, batch, rows)?.into_iter();
-        let values = results.map(|result| result.map_or(ValueRef::Null, ValueRef::from));
-        Column::of_numbers(rows.iter().copied().zip(values)).map(Rc::new)
+    /// Returns the result for each of so many rows, unless it gives up. A result of `None` is null.
+    pub(crate) fn for_rows(
+        &self,
+        rows: usize,
+        field: Operands<'_, '_>,
+    ) -> Option<Vec<Option<Number>>> {
+        numbers(&self.root, rows, field)
     }
 }
 
@@ -58,23 +56,22 @@ fn as_arithmetic(node: &Node) -> Option<(Arithmetic, &Node, &Node)> {
     Some((apply, left, right))
 }
 
-/// Returns the result for each of `rows`. Within it, `None` stands for null or a missing value.
-fn numbers(node: &Node, batch: &Batch, rows: &[Row]) -> Option<Vec<Option<Number>>> {
+/// Returns the result for each row. Within it, `None` stands for null or a missing value.
+fn numbers(node: &Node, rows: usize, field: Operands<'_, '_>) -> Option<Vec<Option<Number>>> {
     let operand = |value: ValueRef<'_>| match value {
         ValueRef::Null => Some(None),
         ValueRef::Int32(_) | ValueRef::Int64(_) | ValueRef::Double(_) => Some(value.as_number()),
         _ => None,
     };
     match node {
-        Node::Constant(Some(value)) => Some(vec![operand(value.view())?; rows.len()]),
+        Node::Constant(Some(value)) => Some(vec![operand(value.view())?; rows]),
         Node::Field(Variable::Root, path) if let [name] = &path[..] => {
-            let column = batch.column(name)?;
-            rows.iter().map(|row| operand(column.get(*row).unwrap_or_default())).collect()
+            field(name)?.into_iter().map(operand).collect()
         }
         _ => {
             let (apply, left, right) = as_arithmetic(node)?;
-            let mut results = numbers(left, batch, rows)?;
-            for (left, right) in results.iter_mut().zip(numbers(right, batch, rows)?) {
+            let mut results = numbers(left, rows, field)?;
+            for (left, right) in results.iter_mut().zip(numbers(right, rows, field)?) {
                 *left = match left.zip(right) {
                     Some((left, right)) => Some(apply(left, right)?),
                     None => None,

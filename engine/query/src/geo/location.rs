@@ -1,7 +1,11 @@
 //! Parses GeoJSON and legacy pairs, by the rules of MongoDB.
 
 use millpond_bson::{ArrayRef, DocumentRef, ValueRef};
-use s2rst::s2::{LatLng, Loop, Point, Polygon, polyline::Polyline};
+use s2rst::s2::{
+    LatLng, Loop, Point, Polygon, crossing_edge_query::CrossingType, polyline::Polyline,
+    shape_util::visit_crossing_edge_pairs,
+};
+use std::{collections::BTreeMap, ops::ControlFlow};
 
 use super::{plane::Pair, sphere::Shape};
 use crate::{Context, Error, Result};
@@ -10,6 +14,8 @@ use crate::{Context, Error, Result};
 const STEPS_PER_BYTE: usize = 2;
 /// The most rings of a polygon. Nesting them takes quadratic time.
 const RINGS_MAX: usize = 4096;
+/// The most edges that the average edge of a polygon may have beside it.
+const CROWD_MAX: usize = 256;
 /// The coordinate system in which a ring has its interior on its left, however large that is.
 const STRICT_WINDING: &str = "urn:x-mongodb:crs:strictwinding:EPSG:4326";
 const USUAL_SYSTEMS: [&str; 2] = ["EPSG:4326", "urn:ogc:def:crs:OGC:1.3:CRS84"];
@@ -176,9 +182,7 @@ fn line(positions: ValueRef<'_>) -> Parsed<Shape> {
     }
 }
 
-/// Parses a ring by itself. The library's other operations require one without crossings.
-fn ring(positions: ValueRef<'_>, is_strict: bool) -> Parsed<Polygon> {
-    let mut points = vertices(positions)?;
+fn ring(mut points: Vec<Point>, is_strict: bool) -> Parsed<Loop> {
     if points.pop() != points.first().copied() || points.len() < 3 {
         return Err(Invalid("a ring must be closed, and have three different vertices"));
     }
@@ -186,7 +190,7 @@ fn ring(positions: ValueRef<'_>, is_strict: bool) -> Parsed<Polygon> {
     if !is_strict {
         ring.normalize();
     }
-    checked(Polygon::from_loops(vec![ring]))
+    Ok(ring)
 }
 
 fn polygon(coordinates: ValueRef<'_>, is_strict: bool) -> Parsed<Shape> {
@@ -194,25 +198,49 @@ fn polygon(coordinates: ValueRef<'_>, is_strict: bool) -> Parsed<Shape> {
     if coordinates.len() > if is_strict { 1 } else { RINGS_MAX } {
         return Err(Invalid("the polygon has too many rings"));
     }
-    let rings = coordinates.iter().map(|positions| ring(positions, is_strict));
-    let rings = match <[Polygon; 1]>::try_from(rings.collect::<Parsed<Vec<_>>>()?) {
-        Ok([only]) => return Ok(Shape::Polygon(Box::new(only))),
-        Err(rings) => Vec::from_iter(rings.iter().map(|it| it.loop_at(0).clone())),
-    };
-    let outside = Invalid("the further rings of a polygon must be separate holes in the first");
-    if !rings[1..].iter().all(|hole| rings[0].contains_loop(hole)) {
-        return Err(outside);
+    let rings = coordinates.iter().map(vertices).collect::<Parsed<Vec<_>>>()?;
+    if is_crowded(&rings) {
+        return Err(Invalid("the polygon has too many long edges that run side by side"));
     }
-    let whole = checked(Polygon::from_loops(rings))?;
-    match whole.loops()[1..].iter().all(|hole| hole.depth() == 1) {
-        true => Ok(Shape::Polygon(Box::new(whole))),
-        false => Err(outside),
+    let rings = rings.into_iter().map(|points| ring(points, is_strict));
+    let rings = rings.collect::<Parsed<Vec<_>>>()?;
+    let shell = rings[0].vertices().to_vec();
+    let whole = Polygon::from_loops(rings);
+    if has_crossings(&whole) {
+        Err(Invalid("the edges of a polygon cross or repeat"))
+    } else if whole.loop_at(0).vertices() != shell
+        || whole.loops()[1..].iter().any(|hole| hole.depth() != 1)
+    {
+        Err(Invalid("the further rings of a polygon must be separate holes in the first"))
+    } else {
+        Ok(Shape::Polygon(Box::new(whole)))
     }
 }
 
-fn checked(polygon: Polygon) -> Parsed<Polygon> {
-    match polygon.find_validation_error() {
-        Some(_) => Err(Invalid("the edges of a polygon cross or repeat")),
-        None => Ok(polygon),
+/// Whether the search for crossings would take quadratic time. The library compares all edges that are
+/// closer to each other than they are long.
+fn is_crowded(rings: &[Vec<Point>]) -> bool {
+    let (mut cubes, mut pairs) = (BTreeMap::<_, usize>::new(), 0);
+    let edges: usize = rings.iter().map(Vec::len).sum();
+    for edge in rings.iter().flat_map(|ring| ring.windows(2)).filter(|_| edges > CROWD_MAX) {
+        let scale = (edge[1].0 - edge[0].0).norm().log2().ceil();
+        let corner =
+            [edge[0].x(), edge[0].y(), edge[0].z()].map(|it| (it / scale.exp2()).floor() as i64);
+        let neighbours = cubes.entry((scale as i32, corner)).or_default();
+        (pairs, *neighbours) = (pairs + *neighbours, *neighbours + 1);
     }
+    pairs > edges * CROWD_MAX / 2
+}
+
+/// The library's check lists all pairs of edges that meet, so it comes after cheaper ones.
+fn has_crossings(polygon: &Polygon) -> bool {
+    /// The most rings that share a vertex.
+    const SHARING_MAX: usize = 8;
+    let mut points = Vec::from_iter(polygon.loops().iter().flat_map(Loop::vertices).copied());
+    points.sort_unstable_by(|a, b| a.cmp_point(*b));
+    let at_first = &mut |_: &_, _: &_, _| ControlFlow::Break(());
+    points.windows(SHARING_MAX + 1).any(|run| run[0] == run[SHARING_MAX])
+        || visit_crossing_edge_pairs(polygon.shape_index(), CrossingType::Interior, at_first)
+            .is_break()
+        || polygon.find_validation_error().is_some()
 }

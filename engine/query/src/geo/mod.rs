@@ -4,7 +4,7 @@
 //! on a sphere, where edges are arcs of great circles. A pair lies in a plane, and also on the sphere
 //! if it is a longitude and a latitude. The S2 library does the spherical geometry.
 //!
-//! - `location` parses locations; `sphere` and `plane` relate them to each other
+//! - `location` parses locations; `sphere`, `rings` and `plane` relate them to each other
 //! - `area` is `$geoWithin` and `$geoIntersects`, and `near` is `$near` and `$nearSphere`
 //! - `grid` divides both surfaces into the cells that an index holds
 
@@ -13,6 +13,7 @@ mod grid;
 mod location;
 mod near;
 mod plane;
+mod rings;
 mod sphere;
 #[cfg(test)]
 mod tests;

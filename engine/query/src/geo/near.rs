@@ -58,7 +58,7 @@ impl Near {
                     max = distance(limit, [18522; 2])?.min(max);
                     Some(Location::of_pair(location::leading_pair(argument)?))
                 }
-                _ => Some(Location::parse_argument(argument, context)??),
+                _ => Some(parse_point(argument, context)?),
             };
         } else if operators.len() > 1 {
             fail!(Code::BAD_VALUE, "with $geometry, the distances belong inside of {operator}");
@@ -69,11 +69,7 @@ impl Near {
                 limit => Ok(limit),
             };
             match name.as_bytes() {
-                b"$geometry" if let Some(coordinates) = untyped_coordinates(value) => {
-                    let pair = location::leading_pair(coordinates)?;
-                    point = Some(Location { is_geojson: true, ..Location::of_pair(pair) });
-                }
-                b"$geometry" => match Location::parse_argument(value, context)?? {
+                b"$geometry" => match parse_point(value, context)? {
                     found if found.is_geojson => point = Some(found),
                     _ => fail!(16681, "$geometry of {operator} must be a GeoJSON point"),
                 },
@@ -101,7 +97,9 @@ impl Near {
         match self.origin {
             Origin::Plane(origin) => location.pair.map(|pair| plane::distance(origin, pair)),
             Origin::Sphere(origin, radius) => {
-                location.shapes.iter().map(|it| it.distance(origin) * radius).reduce(f64::min)
+                // Radians are derived from metres, which gives the last digit of MongoDB.
+                let metres = location.shapes.iter().map(|it| it.distance(origin) * EARTH_RADIUS_M);
+                metres.reduce(f64::min).map(|metres| metres / (EARTH_RADIUS_M / radius))
             }
         }
     }
@@ -183,9 +181,15 @@ impl Near {
     }
 }
 
-/// Returns the coordinates of GeoJSON without a type, which here stands for a point.
-fn untyped_coordinates(geometry: ValueRef<'_>) -> Option<ValueRef<'_>> {
-    geometry.as_document().filter(|it| !it.contains_key("type"))?.get("coordinates")
+/// Parses a location that should be a point, so its GeoJSON needs no type.
+fn parse_point(value: ValueRef<'_>, context: &Context) -> Result<Location> {
+    let untyped = value.as_document().filter(|it| !it.contains_key("type"));
+    Ok(match untyped.and_then(|it| it.get("coordinates")) {
+        Some(pair) => {
+            Location { is_geojson: true, ..Location::of_pair(location::leading_pair(pair)?) }
+        }
+        None => Location::parse_argument(value, context)??,
+    })
 }
 
 /// Parses a limit, with the codes for another type and for a negative number.

@@ -10,6 +10,8 @@ use s2rst::s2::{
     polyline::Polyline,
 };
 
+use super::rings;
+
 /// The radius that MongoDB gives the earth, in metres.
 pub(super) const EARTH_RADIUS_M: f64 = 6_378_100.0;
 
@@ -38,9 +40,8 @@ impl Shape {
     pub(super) fn steps_with(&self, other: &Self) -> usize {
         let (ours, theirs) = (self.vertices(), other.vertices());
         match (self, other) {
-            (Self::Point(_), Self::Polygon(_)) | (Self::Polygon(_), Self::Point(_)) => 50,
-            (Self::Polygon(_), Self::Polygon(_)) => 50 * (ours + theirs),
-            _ => 50 * ours.min(theirs) + ours.saturating_mul(theirs),
+            (Self::Polygon(a), Self::Polygon(b)) if !a.bound().intersects(b.bound()) => 10,
+            _ => 50 * ours.min(theirs) + ours.saturating_mul(theirs) / 2,
         }
     }
 
@@ -58,7 +59,7 @@ impl Shape {
         match (self, other) {
             (shape, Self::Point(point)) | (Self::Point(point), shape) => shape.has_point(*point),
             (Self::Line(ours), Self::Line(theirs)) => ours.intersects(theirs),
-            (Self::Polygon(ours), Self::Polygon(theirs)) => ours.intersects_polygon(theirs),
+            (Self::Polygon(ours), Self::Polygon(theirs)) => rings::intersect(ours, theirs),
             (Self::Polygon(area), Self::Line(line)) | (Self::Line(line), Self::Polygon(area)) => {
                 let mut edges = line.windows(2);
                 area.contains_point(&line[0])
@@ -72,7 +73,7 @@ impl Shape {
         let Self::Polygon(area) = self else { return false };
         match other {
             Shape::Point(point) => self.has_point(*point),
-            Shape::Polygon(other) => area.contains_polygon(other),
+            Shape::Polygon(other) => rings::contains(area, other),
             Shape::Line(line) => line.windows(2).all(|edge| {
                 // An edge can also leave through two vertices of the polygon.
                 let points = [edge[0], interpolate(0.5, edge[0], edge[1]), edge[1]];

@@ -75,3 +75,29 @@ fn every_match_has_a_cell_that_its_query_reads() {
     }
     assert!(matches > 1000, "{matches}");
 }
+
+#[test]
+fn polygons_relate_by_their_interiors() {
+    let square =
+        |low: f64, high: f64| [[low, low], [high, low], [high, high], [low, high], [low, low]];
+    let framed = [square(0.0, 9.0), square(3.0, 6.0)];
+    let beside = [[9.0, 0.0], [12.0, 0.0], [12.0, 9.0], [9.0, 9.0], [9.0, 0.0]];
+    let context = &Context::default();
+    for (rings, is_within, intersects) in [
+        (&framed[..], true, true),
+        (&framed[..1], false, true),
+        (&[square(1.0, 2.0)], true, true),
+        (&[square(1.0, 8.0), square(2.0, 7.0)], true, true),
+        (&[square(2.0, 4.0)], false, true),
+        (&[square(4.0, 5.0)], false, false),
+        (&[beside], false, false),
+    ] {
+        let stored = doc! {"type": "Polygon", "coordinates": rings};
+        let found = ["$geoWithin", "$geoIntersects"].map(|operator| {
+            let spec = doc! {(operator): {"$geometry": {"type": "Polygon", "coordinates": framed}}};
+            let area = Area::parse(spec.view(), context)?;
+            GeoTest::Area(area).matches((&stored).into(), context)
+        });
+        assert_eq!(found, [Ok(is_within), Ok(intersects)], "{stored}");
+    }
+}

@@ -196,7 +196,7 @@ impl Accumulator {
     pub(super) fn column(&self, batch: &Batch, rows: &[Row]) -> Option<Option<Rc<Column>>> {
         match self.input.as_constant() {
             Some(_) => Some(None),
-            None => self.input.column(batch, rows).map(Some),
+            None => batch.compute(&self.input, rows).map(Some),
         }
     }
 

@@ -5,7 +5,10 @@
 use millpond_bson::{Document, DocumentBuilder, Str, Value, ValueRef, doc};
 
 use super::{
-    logical::LogicalStage, search, stage::Stage, transform::Distances, transform::Transform,
+    logical::LogicalStage,
+    search,
+    stage::Stage,
+    transform::{Distances, Transform},
 };
 use crate::{
     Code, Context, Expression, Filter, Path, Result, Sort,

@@ -124,7 +124,7 @@ impl Projection {
         let mut computed = Vec::new();
         for (name, rule) in self.takes_columns().then(|| self.tree.rules())? {
             if let Rule::Compute(expression) = rule {
-                computed.push((name.clone(), expression.column(batch, rows)?));
+                computed.push((name.clone(), batch.compute(expression, rows)?));
             }
         }
         Some(batch.with_columns(|name| self.keeps(name), computed))

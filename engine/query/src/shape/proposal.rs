@@ -1,6 +1,7 @@
 //! Proposes the index for a shape: first the fields that it compares for equality, then those of
 //! its sort, then those with ranges.
 
+use crate::geo::Near;
 use millpond_bson::{Document, DocumentRef, ValueRef, doc};
 
 use super::has_operators;
@@ -29,7 +30,8 @@ struct Needs {
     ranged: Vec<String>,
     /// The paths that have a list of values, until they are moved to `equal` or `ranged`.
     listed: Vec<String>,
-    has_text: bool,
+    /// Whether an operator needs a text index or a geospatial one.
+    has_search: bool,
 }
 
 impl Needs {
@@ -56,7 +58,7 @@ impl Needs {
         }
         needs.ranged.retain(|path| !needs.equal.contains(path));
         let is_prescribed = shape.contains_key("hint") || shape.contains_key("collation");
-        (!is_prescribed && !needs.has_text).then_some(needs)
+        (!is_prescribed && !needs.has_search).then_some(needs)
     }
 
     /// Adds the conditions that every match fulfils. `prefix` is empty, or a path and a dot.
@@ -65,7 +67,7 @@ impl Needs {
             match name.as_str() {
                 Some("$and") => documents_in(value).for_each(|it| self.add_filter(prefix, it)),
                 Some("$expr") => self.add_expression(value.as_document().unwrap_or_default()),
-                Some("$text") => self.has_text = true,
+                Some("$text") => self.has_search = true,
                 Some(name) if !name.starts_with('$') => {
                     self.add_condition(&format!("{prefix}{name}"), value);
                 }
@@ -83,6 +85,7 @@ impl Needs {
             return;
         };
         for (operator, argument) in operators {
+            self.has_search |= Near::is_operator(&operator);
             match argument.as_document().filter(|_| operator == "$elemMatch") {
                 Some(inner) if has_operators(inner) => self.add_condition(path, argument),
                 Some(inner) => self.add_filter(&format!("{path}."), inner),

@@ -3,7 +3,7 @@
 use crate::Frontend;
 use millpond_bson::{Document, ValueRef};
 use millpond_metadata::catalog::Namespace;
-use millpond_query::shape::propose_index;
+use millpond_query::{index::Index, shape::propose_index};
 use millpond_router::{Caller, Documents, options_of};
 use millpond_runtime::{Nanos, Rt};
 use millpond_wire::messages::SlowCommand;
@@ -73,6 +73,7 @@ async fn definition(documents: Documents<'_>, name: &str) -> Option<(Document, V
 fn is_usable(spec: &Document, options: &Document, plan: &str) -> bool {
     let has = |option| spec.get(option).is_some_and(ValueRef::is_truthy);
     let is_general = !["hidden", "sparse", "partialFilterExpression"].into_iter().any(has)
+        && !Index::describes_geospatial(spec)
         && spec.get("collation") == options.get("collation");
     is_general || spec.get("key").is_some_and(|key| plan.contains(&key.to_string()))
 }

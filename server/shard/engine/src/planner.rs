@@ -50,10 +50,8 @@ impl Planner<'_> {
         let shard = self.shard;
         let waits = it.query().hints.hint.is_some() || it.query().requires_index();
         let indexes = self.available(waits).await?;
-        let nearest = self
-            .limit
-            .zip(self.time)
-            .filter(|_| self.is_snapshot && it.query().filter.near().is_some());
+        let is_by_distance = it.query().filter.near().is_some() && it.query().sort.is_none();
+        let nearest = self.limit.zip(self.time).filter(|_| self.is_snapshot && is_by_distance);
         let mut candidates = match nearest {
             Some((limit, time)) => {
                 vec![Box::pin(proximity::plan(shard, it, &indexes, limit, time)).await?]

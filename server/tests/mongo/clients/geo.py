@@ -133,6 +133,21 @@ def check_nearest_points():
     assert next(shops.aggregate([{"$match": {"_id": 9}}, {"$lookup": join}]))["nearest"][0]["_id"] == 9
 
 
+def check_writes_and_limits():
+    places, origin = client.geo.writes, {"$near": [0, 0]}
+    places.create_index([("at", "2d")])
+    places.insert_many([{"_id": 1, "at": [[0, 0], [5, 0]], "price": 9}, {"_id": 2, "at": [50, 50], "price": 1}])
+    with client.start_session() as session, session.start_transaction():
+        cheapest = places.find_one_and_update({"at": origin}, {"$inc": {"n": 1}}, sort=[("price", 1)], session=session)
+    assert cheapest["_id"] == 2
+    assert places.delete_many({"at": origin | {"$minDistance": 3}}).deleted_count == 1
+    zigzag = [[n % 2 * 10, n / 1e6] for n in range(2001)] + [[-1, 1], [0, 0]]
+    with fails(2):
+        places.find_one({"at": {"$geoWithin": {"$geometry": {"type": "Polygon", "coordinates": [zigzag]}}}})
+    circle = [moved((1, 1), 3, math.tau * (n % 3000) / 3000) for n in range(3001)]
+    assert places.find_one({"at": {"$geoWithin": {"$geometry": {"type": "Polygon", "coordinates": [circle]}}}})
+
+
 def primary(address):
     mongod = MongoClient(address, directConnection=True)
     if "setName" not in mongod.admin.command("hello"):
@@ -153,3 +168,4 @@ for collection in indexed:
 client.admin.command("split", "geo.split", middle={"_id": 150})
 check_random_queries()
 check_nearest_points()
+check_writes_and_limits()

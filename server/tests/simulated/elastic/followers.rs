@@ -105,11 +105,11 @@ impl Consumer {
             }
             client.pause(if self.is_running && client.below(20) == 0 { 800 } else { 5 }).await;
         }
-        assert_eq!(
-            Vec::from_iter(next.into_iter().map(Some)),
-            ends,
-            "a consumer is beyond the end"
-        );
+        // The log can still grow, by records that change no document.
+        for (partition, offset) in client.workload.history.borrow().offsets.keys() {
+            let end = ends[*partition as usize];
+            assert!(Some(Offset(*offset)) < end, "offset {offset} is beyond the end, {end:?}");
+        }
         let versions =
             |state: &State| Vec::from_iter(state.iter().map(|(id, it)| (*id, field(it, "n"))));
         assert_eq!(

@@ -87,8 +87,10 @@ pub(super) fn groups_at_shards(
     };
     let between = &earlier[logical::leading_filters(earlier)..];
     let computes_columns = |stage: &LogicalStage| matches!(&stage.operators[..], [Stage::Transform(Transform::Project(it))] if it.takes_columns());
-    let pays =
-        takes_columns && between.iter().all(computes_columns) || only_counts && between.is_empty();
+    let pays = match between {
+        [] => takes_columns || only_counts,
+        _ => takes_columns && last.reads() != Fields::ALL && between.iter().all(computes_columns),
+    };
     if layout.shards == 1 && !pays {
         return Ok(false);
     }

@@ -30,7 +30,8 @@ pub(super) fn scan_order(plan: &mut LogicalPlan, _: &Context) -> Result<bool> {
                 rest[0].operators.iter().position(|it| matches!(it, Stage::Sort(..))).map(|sort| {
                     rest[0].operators[sort + 1..].iter().chain(logical::operators(&rest[1..]))
                 });
-            (None, later.and_then(stage::demand))
+            // A shard would estimate the distance by other random matches.
+            (None, later.and_then(stage::demand).filter(|_| plan.stages[0].is_deterministic()))
         }
         None => (None, stage::demand(logical::operators(rest))),
     };
