@@ -20,7 +20,7 @@ use millpond_shard::{
     CommitTime, Error as ShardError, ErrorKind, Malformed, Operation, ReadConcern, Request,
     Response, ShardCall, ShardId,
     call::Stats,
-    transaction::{Command, Membership, Status},
+    transaction::{Command, Membership, Status, write_conflict},
     unique::{KeyUses, ProbeKeys},
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -218,6 +218,14 @@ impl Shards<'_> {
             _ => return Ok(None),
         };
         let group = self.router.group_of(id).ok_or_else(DocumentError::collection_gone)?;
+        // The new owners of those keys know nothing of the transaction, and would show it old versions.
+        let catalog = self.router.catalog.borrow();
+        let is_sealed = |group| catalog.shard_of(group).is_some_and(|(_, it)| it.seal.is_some());
+        if transaction.has_lost_a_shard(is_sealed) {
+            return Err(
+                write_conflict("the shards have changed since the transaction began").into()
+            );
+        }
         Ok(Some((group, transaction.membership(self.this_node(), group, is_write)?)))
     }
 

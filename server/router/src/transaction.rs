@@ -171,6 +171,11 @@ impl Transaction {
         (participants.clone(), events.keys().map(|(topic_id, _)| *topic_id).collect())
     }
 
+    /// Whether `is_sealed` accepts a shard at which it holds locks. Its changes there are then lost.
+    pub(crate) fn has_lost_a_shard(&self, is_sealed: impl Fn(GroupId) -> bool) -> bool {
+        self.state().effects.participants.iter().copied().any(is_sealed)
+    }
+
     /// Whether it is older than a transaction may stay open.
     pub fn has_expired(&self, now: CommitTime) -> bool {
         now.ms() - self.began.ms() > LIFETIME_MS

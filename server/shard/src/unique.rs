@@ -1,6 +1,6 @@
 //! The request by which the shards of a split collection keep an index unique.
 
-use crate::transaction::Membership;
+use crate::{CommitTime, transaction::Membership};
 use bytes::Bytes;
 
 /// Asks a shard whether it uses some keys of an index. The sender has claimed them.
@@ -24,4 +24,6 @@ pub struct KeyUses {
     pub taken: Vec<u32>,
     /// Those that a running write or another transaction may take or give up.
     pub contended: Vec<u32>,
+    /// The time of the shard's last change, which may have freed the others.
+    pub time: CommitTime,
 }

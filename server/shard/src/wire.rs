@@ -200,7 +200,7 @@ proto_structs! {
     ReadLog { 1: from, 2: end, 3: bytes_max, 4: copies_end }
     LogPage { 1: batches, 2: next, 3: has_more, 4: replaced }
     ProbeKeys { 1: index, 2: keys, 3: transaction, 4: beside }
-    KeyUses { 1: taken, 2: contended }
+    KeyUses { 1: taken, 2: contended, 3: time }
     ReadTimes { 1: after, 2: from, 3: close, 4: is_current }
     Place { 1: time, 2: write_number, 3: offset }
     Times { 1: changes, 2: next, 3: closed, 4: has_more }

@@ -212,6 +212,7 @@ fn run(seed: u64) -> Outcome {
     nodes.until("handovers commit again", || workload.handovers.get() > before + 1);
     nodes.history.stopping.set(true);
     nodes.until("only the followers run", || nodes.history.busy.get() == 2);
+    nodes.until("the abandoned requests have ended", || workload.running_requests() == 0);
     let topic = cluster.settled_topic();
     workload.history.borrow_mut().last =
         Some(cluster.on_any_core("all is read", clients::write_and_read_all));

@@ -120,6 +120,8 @@ pub(crate) async fn probe(
         let probe = ProbeKeys { index, keys: keys.to_vec(), transaction, beside: None };
         let key_at = |position: &u32| keys.get(*position as usize).cloned();
         for uses in shard.host.probe_others(shard.partition.group, probe).await? {
+            // No snapshot may see the new holder of a key beside the former one.
+            shard.await_clocks(uses.time).await;
             taken.extend(uses.taken.iter().filter_map(key_at));
             contended.extend(uses.contended.iter().filter_map(key_at));
         }
@@ -163,6 +165,7 @@ pub(crate) async fn respond(shard: &Execution<'_>, probe: ProbeKeys) -> Result<R
             }
         }
     }
+    uses.time = shard.leader.pending(|pending| pending.state().time)?;
     if has_met_any {
         // The response must not rest on a change that could still be lost.
         shard.leader.wait_visible(shard.leader.pending(|pending| pending.state().end)?).await?;

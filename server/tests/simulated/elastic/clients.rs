@@ -39,12 +39,19 @@ pub(super) struct Workload {
     /// The handovers that were reported as complete.
     pub(super) handovers: Cell<u64>,
     pub(super) layout: Layout,
+    /// Each running request has a reference, also after its client has given up.
+    requests: Rc<()>,
 }
 
 impl Workload {
     pub(super) fn new(nodes: &Nodes, layout: Layout) -> Self {
         let (cores, marks) = (Rc::clone(&nodes.cores), Rc::clone(&nodes.history));
-        Self { cores, marks, history: RefCell::default(), handovers: Cell::new(0), layout }
+        let (history, handovers, requests) = Default::default();
+        Self { cores, marks, history, handovers, layout, requests }
+    }
+
+    pub(super) fn running_requests(&self) -> usize {
+        Rc::strong_count(&self.requests) - 1
     }
 }
 
@@ -158,8 +165,10 @@ impl Client {
             return Err(DocumentError::Unavailable { why: "no node".into(), maybe_applied: false });
         }
         let (_, core) = cores.swap_remove(self.below(cores.len()));
-        let read_preference = self.read_preference.get();
+        let (read_preference, running) =
+            (self.read_preference.get(), Rc::clone(&self.workload.requests));
         core.rt.clone().spawn("request", SchedulingClass::Serve, async move {
+            let _running = running;
             let caller =
                 Caller { deadline: Some(core.rt.mono() + ATTEMPT_NS), read_preference, ..caller };
             core.observe_cluster_time(time);

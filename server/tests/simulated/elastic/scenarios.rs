@@ -11,8 +11,8 @@ use millpond_elastic::{Elastic, Selector};
 use millpond_node::meta::Change;
 use millpond_query::Code;
 use millpond_router::{Caller, DocumentError};
-use millpond_runtime::{CoreId, NodeId, Offset, Rt};
-use millpond_shard::{ReadConcern, Write};
+use millpond_runtime::{CoreId, NodeId, Offset, Rt, SchedulingClass};
+use millpond_shard::{Action, Modify, ReadConcern, Statement, Write};
 use millpond_wire::messages::{AlterTopic, Setting};
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
@@ -115,4 +115,67 @@ fn writes_pause_for_at_most_four_commits() {
         (commit..=4 * commit).contains(&pause),
         "writes paused for {pauses:?} ns, and a commit takes {commit}"
     );
+}
+
+#[test]
+fn a_transaction_that_a_split_has_ended_cannot_read_on() {
+    let cluster = Cluster::start(1, 1, 1, Layout::ById);
+    cluster.split();
+    let read = cluster.on_any_core("the transaction runs", async |core, outside| {
+        let (name, outside) = (namespace(), Caller { session: Some([1; 16]), ..outside.clone() });
+        let (transactions, id) =
+            (core.documents(&outside).transactions(), outside.transaction_id(1));
+        let step = transactions.start_transaction(id.unwrap(), ReadConcern::Committed)?;
+        let inside = step.caller(&outside);
+        let touch = async |caller: &Caller, number| {
+            let statements = vec![clients::touch(doc! {"_id": account(number)}, 7, false).into()];
+            let write = Write { statements, ..Write::default() };
+            core.documents(caller).writes().write(&name, write, false).await
+        };
+        touch(&inside, 0).await?;
+        let elastic = Elastic { core, caller: &Caller::default(), namespace: &name };
+        elastic.split(Selector::Owner(doc! {"_id": 0}), None).await?;
+        // This advances its snapshot beyond the split.
+        touch(&Caller::default(), 15).await?;
+        Ok(async {
+            touch(&inside, 15).await?;
+            let pinned = ReadConcern::At(inside.transaction.as_ref().unwrap().pin());
+            read_all(core.documents(&inside), pinned).await
+        }
+        .await)
+    });
+    assert!(
+        matches!(&read, Err(DocumentError::Failed(it)) if it.code == Code::WRITE_CONFLICT),
+        "{read:?}"
+    );
+}
+
+#[test]
+fn a_unique_key_is_taken_after_it_was_freed_whatever_the_clocks_show() {
+    let cluster = Cluster::start(2, 3, 1, Layout::ById);
+    cluster.split();
+    cluster.split();
+    for (place, partition) in (0..).zip(&cluster.settled_topic().partitions) {
+        for (_, core) in cluster.nodes.cores.all() {
+            let (group, leader) = (partition.group, NodeId(1 + place % 3));
+            let driver = core.log_dirs.driver(partition.log_dir).unwrap().clone();
+            core.rt.spawn("transfer", SchedulingClass::Serve, async move {
+                driver.transfer(group, leader);
+            });
+        }
+    }
+    cluster.nodes.perform(&Fault::JumpClock(NodeId(1), 100));
+    cluster.nodes.run_for(Duration::from_secs(3));
+    let times = Vec::from_iter((0..60).map(|round| {
+        cluster.on_any_core("the key changes hands", async move |core, caller| {
+            let id = account(round / 2 * 7 % 16) + 1;
+            let statement = match round % 2 {
+                0 => Statement::Insert(doc! {"_id": id, "seat": 1}),
+                _ => Modify::new(doc! {"_id": id}, Action::Delete).into(),
+            };
+            let write = Write { statements: vec![statement], ..Write::default() };
+            Ok(core.documents(caller).writes().write(&namespace(), write, false).await?.time)
+        })
+    }));
+    assert!(times.is_sorted(), "{times:?}");
 }
