@@ -36,6 +36,7 @@ mod conn;
 pub mod consumer;
 pub mod error;
 mod fetch;
+mod import;
 mod isolation;
 mod login;
 mod metadata;

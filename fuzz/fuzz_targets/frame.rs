@@ -104,6 +104,7 @@ fn check_frame(frame: &Frame) {
         Leads: Leads Done,
         Rebalance: Rebalance RebalanceReply,
         Starts: Starts Starts,
+        Import: Import ProduceReply,
         Backup: Opaque Opaque,
         Balance: Opaque Opaque,
         JoinTransaction: JoinTransaction JoinTransactionReply,

@@ -193,6 +193,7 @@ pub async fn begin(rt: Runtime, start: Start) -> Result<Option<Started>, StartFa
     millpond_projections::start(&core);
     millpond_elastic::start(&core, busy);
     millpond_backup::start(&core, objects);
+    crate::migrations::start(&core);
     Ok(Some(Started { core, frontend, ports, needs_bootstrap_check }))
 }
 

@@ -115,11 +115,13 @@ pub enum Kind {
     Backup = 41,
     /// Between nodes: a report for the balancer, or a request to it, as an [`Opaque`].
     Balance = 42,
+    /// [`Import`] → [`ProduceReply`] with one result.
+    Import = 43,
 }
 
 impl Kind {
     /// The number of kinds, including [`Kind::Unknown`].
-    pub const COUNT: usize = Self::Balance as usize + 1;
+    pub const COUNT: usize = Self::Import as usize + 1;
 
     /// Whether this is an ordinary client request, as opposed to one for nodes and operators.
     #[must_use]
@@ -132,6 +134,7 @@ impl Kind {
                 | Self::ListAcls
                 | Self::Login
                 | Self::Command
+                | Self::Import
         );
         later
             || !matches!(self, Self::Unknown | Self::Hello | Self::Ping)
@@ -653,6 +656,27 @@ pub struct Produce {
     /// The acknowledgement level.
     #[prost(enumeration = "Acks", tag = "2")]
     pub acks: i32,
+}
+
+/// Appends batches of another log at the offsets that they have, to a topic with `import.only`.
+///
+/// The batches follow in the payload, in ascending order, and belong to no producer. The offsets of
+/// `from..to` that none of them takes stay without a record. What the log has already is skipped, so
+/// the request can be repeated. The leader of the partition responds once all is committed.
+#[derive(Clone, PartialEq, Message)]
+pub struct Import {
+    /// Topic.
+    #[prost(string, tag = "1")]
+    pub topic: String,
+    /// Partition.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The offset up to which the log must be complete already.
+    #[prost(uint64, tag = "3")]
+    pub from: u64,
+    /// The offset up to which it is complete afterwards.
+    #[prost(uint64, tag = "4")]
+    pub to: u64,
 }
 
 /// The destination and length of one produced batch.

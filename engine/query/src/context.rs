@@ -58,6 +58,8 @@ pub struct Context {
     nesting: u8,
     /// Whether stages are parsed only for their errors.
     is_checking: bool,
+    /// Whether a constant that fails is an error only once a document needs it.
+    defers_failures: Cell<bool>,
     allows_disk_use: bool,
     mailbox: Mailbox,
     collection: Option<String>,
@@ -150,6 +152,19 @@ impl Context {
     /// Returns whether the variables may differ from one document of an outer pipeline to the next.
     pub(crate) fn is_subquery(&self) -> bool {
         self.nesting > 0 && !self.is_checking
+    }
+
+    /// Runs a parser whose constants fail only once a document needs them.
+    pub(crate) fn deferring_failures<T>(&self, parse: impl FnOnce() -> T) -> T {
+        let before = self.defers_failures.replace(true);
+        let parsed = parse();
+        self.defers_failures.set(before);
+        parsed
+    }
+
+    /// The variables of `$lookup` are constants in a subquery, but a condition may guard their use.
+    pub(crate) fn defers_failures(&self) -> bool {
+        self.defers_failures.get() || self.is_subquery()
     }
 
     /// Returns whether a variable gets its value only when a subquery is executed.

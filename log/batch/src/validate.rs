@@ -40,6 +40,9 @@ pub struct Rules {
     pub timestamp_min: i64,
     /// The latest accepted timestamp.
     pub timestamp_max: i64,
+    /// Whether the batch comes from another log. It then has its offsets, may have lost records to
+    /// compaction, keeps its timestamps, and must belong to no producer.
+    pub is_import: bool,
 }
 
 impl Rules {
@@ -49,6 +52,7 @@ impl Rules {
         append_time: false,
         timestamp_min: i64::MIN,
         timestamp_max: i64::MAX,
+        is_import: false,
     };
 }
 
@@ -90,7 +94,8 @@ struct Stream<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validated {
     header: Header,
-    max_timestamp: i64,
+    /// The header with what the producer may not set, or may have got wrong, corrected.
+    corrected: Header,
 }
 
 impl std::fmt::Debug for Input<'_> {
@@ -143,7 +148,10 @@ impl<'a> Validation<'a> {
             if !self.sum()? {
                 return Ok(None);
             }
-            check_header(&self.header, self.walk.rules().append_time)?;
+            match self.walk.rules() {
+                Rules { is_import: true, .. } => check_imported_header(&self.header)?,
+                rules => check_header(&self.header, rules.append_time)?,
+            }
             self.open()?;
         }
         let is_done = match &mut self.input {
@@ -157,7 +165,13 @@ impl<'a> Validation<'a> {
         if !is_done {
             return Ok(None);
         }
+        let (header, is_import) = (self.header, self.walk.rules().is_import);
         let max_timestamp = self.walk.finish()?;
+        if is_import {
+            let is_stamped = header.timestamp_type() == TimestampType::LogAppend;
+            let corrected = if is_stamped { header } else { Header { max_timestamp, ..header } };
+            return Ok(Some(Validated { header, corrected }));
+        }
         if max_timestamp < 0 && self.header.base_timestamp >= 0 {
             // The header has a timestamp but no record does. The log would mistake this for an
             // unvalidated batch.
@@ -166,7 +180,8 @@ impl<'a> Validation<'a> {
                 value: self.header.base_timestamp,
             });
         }
-        Ok(Some(Validated { header: self.header, max_timestamp }))
+        let attributes = header.attributes & header::PRODUCER_ATTRIBUTES;
+        Ok(Some(Validated { header, corrected: Header { attributes, max_timestamp, ..header } }))
     }
 
     /// Advances the checksum by one step. Returns true once it is verified.
@@ -294,13 +309,23 @@ fn check_header(header: &Header, append_time: bool) -> Result<(), BatchError> {
     Ok(())
 }
 
+fn check_imported_header(header: &Header) -> Result<(), BatchError> {
+    if header.count == 0 || u64::from(header.count) > header.record_span() {
+        Err(BatchError::Count { count: header.count, offsets: header.record_span() })
+    } else if header.is_control() {
+        Err(BatchError::Control)
+    } else if header.is_transactional() || (header.producer_id, header.producer_epoch) != (-1, -1) {
+        Err(BatchError::Field { field: "producerId", value: header.producer_id })
+    } else {
+        Ok(())
+    }
+}
+
 impl Validated {
     /// Corrects the max timestamp and clears attributes that producers may not set. Returns the
     /// updated header. `batch` must be the validated batch.
     pub fn apply(self, batch: &mut [u8]) -> Header {
-        let attributes = self.header.attributes & header::PRODUCER_ATTRIBUTES;
-        let corrected = Header { attributes, max_timestamp: self.max_timestamp, ..self.header };
-        if corrected == self.header { self.header } else { corrected.rewrite(batch) }
+        if self.corrected == self.header { self.header } else { self.corrected.rewrite(batch) }
     }
 }
 

@@ -105,6 +105,8 @@ pub(crate) enum DeferredRequest {
 pub(crate) enum ProduceContext {
     /// The native protocol.
     Native {
+        /// The kind of the request.
+        kind: Kind,
         /// Correlation id.
         correlation: u64,
         /// Throttle time imposed by the client's quota.

@@ -35,22 +35,28 @@ impl From<ScramError> for LoginError {
 /// Selects the mechanism. Returns false if it is not available.
 pub(crate) fn choose(conn: &Conn, name: &str) -> bool {
     let chosen = SaslMechanism::all(conn.transport_security.get()).find(|way| way.name() == name);
-    if let Some(way) = chosen
-        && !matches!(&*conn.login.borrow(), Login::Refused)
-    {
-        conn.login.replace(Login::Chosen(way));
-    }
-    chosen.is_some()
+    chosen.map(|way| start(conn, way)).is_some()
 }
 
-/// Processes one authentication message and returns the server's response.
+/// Begins an exchange, unless one has failed.
+pub(crate) fn start(conn: &Conn, way: SaslMechanism) {
+    if !matches!(&*conn.login.borrow(), Login::Refused) {
+        conn.login.replace(Login::Chosen(way));
+    }
+}
+
+/// Processes one authentication message and returns the server's response. `database` is
+/// MongoDB's `authSource`.
 pub(crate) async fn advance(
     frontend: &Frontend,
     conn: &Conn,
+    database: Option<&str>,
     message: &[u8],
 ) -> Result<Vec<u8>, LoginError> {
     let step = match conn.login.replace(Login::Refused) {
-        Login::Chosen(SaslMechanism::Scram(mechanism)) => begin(frontend, mechanism, message),
+        Login::Chosen(SaslMechanism::Scram(mechanism)) => {
+            begin(frontend, mechanism, database, message)
+        }
         Login::Challenged(scram) => {
             scram.finish(message).map(|(user, response)| Step::Authenticated(user, response))
         }
@@ -88,9 +94,25 @@ enum Step {
     Authenticated(String, Vec<u8>),
 }
 
-fn begin(frontend: &Frontend, mechanism: Mechanism, message: &[u8]) -> Result<Step, ScramError> {
+fn begin(
+    frontend: &Frontend,
+    mechanism: Mechanism,
+    database: Option<&str>,
+    message: &[u8],
+) -> Result<Step, ScramError> {
     let catalog = frontend.core.catalog.borrow();
-    let find = |user: &str| catalog.credential(user, mechanism).cloned();
+    let mut stored = String::new();
+    let find = |user: &str| {
+        // A user that another protocol has created belongs to no database.
+        let is_global = || catalog.account(user).is_some_and(|it| it.id.is_none());
+        stored = match database {
+            Some(database) => {
+                catalog.user_in(database, user).or_else(|| is_global().then(|| user.into()))?
+            }
+            None => user.into(),
+        };
+        catalog.credential(&stored, mechanism).cloned()
+    };
     let (scram, response) = Scram::begin(
         mechanism,
         message,
@@ -98,7 +120,7 @@ fn begin(frontend: &Frontend, mechanism: Mechanism, message: &[u8]) -> Result<St
         &fake_credentials(frontend, mechanism),
         find,
     )?;
-    Ok(Step::Challenge(Box::new(scram), response))
+    Ok(Step::Challenge(Box::new(scram.with_user(stored)), response))
 }
 
 /// Returns the source of fake credentials for unknown users.

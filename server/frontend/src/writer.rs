@@ -319,19 +319,12 @@ fn put_ready(frontend: &Frontend, response: PendingResponse, out: &mut Outbox) {
             let count =
                 |error: &NodeError| frontend.core.counters.borrow_mut().count_error(code_of(error));
             let kind = match context {
-                ProduceContext::Native { correlation, throttle_ms } => {
+                ProduceContext::Native { kind, correlation, throttle_ms } => {
                     let results = outcomes
                         .into_results(|result| records::produce_result(result.inspect_err(count)));
                     let reply = ProduceReply { results, throttle_ms };
-                    encode_into(
-                        &mut out.small,
-                        Kind::Produce,
-                        Flags::REPLY,
-                        correlation,
-                        &reply,
-                        0,
-                    );
-                    Kind::Produce.into()
+                    encode_into(&mut out.small, kind, Flags::REPLY, correlation, &reply, 0);
+                    kind.into()
                 }
                 ProduceContext::Kafka(encode) => {
                     let results = outcomes.into_results(|result| result.inspect_err(count));

@@ -13,6 +13,7 @@ mod hint;
 pub mod index;
 pub mod maintenance;
 pub mod operation;
+pub mod oplog;
 pub mod options;
 pub mod parameter;
 pub mod plan_cache;

@@ -15,6 +15,7 @@
 //!
 //! Every error is a [`millpond_query::Error`] with the code that MongoDB returns.
 
+pub mod bucket;
 pub mod command;
 mod common;
 pub mod compression;

@@ -163,6 +163,7 @@ impl Core {
             activity: Rc::clone(&activity),
             transactions: Arc::clone(&shared.transactions),
             turn: shared.evaluation_turn.clone(),
+            expiry_period: shared.expiry_period.clone(),
         };
         let router_config = config.router_config(identity.cluster_id, mesh.len());
         let directories = directories.collect();

@@ -27,7 +27,7 @@ use bytes::BytesMut;
 use millpond_batch::Header;
 use millpond_log::{Log, LogError};
 use millpond_partition::{CAPACITY_WAIT, CoreStopped, NodeError, Partition, Pending, Produced};
-use millpond_runtime::{CoreId, GroupId, NodeId, Rt, SchedulingClass, Term};
+use millpond_runtime::{CoreId, GroupId, NodeId, Offset, Rt, SchedulingClass, Term};
 use std::rc::Rc;
 use tokio::sync::oneshot;
 
@@ -211,20 +211,24 @@ impl Core {
         let pending =
             appended.map_err(|error| self.catalog.with_leader_address(error, partition.group))?;
         if !pending.result().duplicate {
-            self.counters.borrow_mut().count_batch(header.count.into());
-            if self.backup.is_on() {
-                let (group, offset, ms) =
-                    (partition.group, pending.result().base_offset, self.cluster_ms());
-                if partition.arrival_ms.replace(ms) != ms {
-                    let epoch = partition.term().map_or(-1, millpond_log::epoch_of);
-                    self.backup.note_arrival(Arrival { group, offset, epoch, ms });
-                }
-            }
+            self.note_append(partition, &header, pending.result().base_offset);
         }
         if !synced {
             partition.note_acknowledged();
         }
         Ok(pending)
+    }
+
+    /// Counts a new batch, and tells the backup when it has arrived.
+    pub(crate) fn note_append(&self, partition: &Partition, header: &Header, offset: Offset) {
+        self.counters.borrow_mut().count_batch(header.count.into());
+        if self.backup.is_on() {
+            let (group, ms) = (partition.group, self.cluster_ms());
+            if partition.arrival_ms.replace(ms) != ms {
+                let epoch = partition.term().map_or(-1, millpond_log::epoch_of);
+                self.backup.note_arrival(Arrival { group, offset, epoch, ms });
+            }
+        }
     }
 
     /// Rejects a batch after confirming that this node still leads in `term`.

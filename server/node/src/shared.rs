@@ -140,6 +140,8 @@ pub struct Shared {
     pub addresses: Addresses,
     /// The profile and the query statistics. Commands lock them only while they are switched on.
     pub profiler: Profiler,
+    /// The seconds between two searches for expired documents: `ttlMonitorSleepSecs`.
+    pub expiry_period: tokio::sync::watch::Sender<u32>,
     foreign_contact: Mutex<Option<ForeignContact>>,
     /// Unlike the other locks, this is awaited, and held for as long as an evaluation takes.
     pub(crate) evaluation_turn: Turn,
@@ -169,6 +171,7 @@ impl Shared {
             start: AtomicU64::new(0),
             addresses: Addresses::default(),
             profiler: Profiler::default(),
+            expiry_period: tokio::sync::watch::Sender::new(60),
             evaluation_turn: Turn::default(),
             foreign_contact: Mutex::default(),
         }

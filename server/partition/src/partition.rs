@@ -65,6 +65,7 @@ pub struct Partition {
     pub marker_ms: Cell<i64>,
     message_bytes_max: Cell<usize>,
     append_time: Cell<bool>,
+    is_import_only: Cell<bool>,
     /// End offset of the records acknowledged with `acks=1`; may exceed the high watermark.
     acknowledged: Cell<Offset>,
     waiting: RefCell<Vec<Weak<Notify>>>,
@@ -93,6 +94,7 @@ impl Partition {
             marker_ms: Cell::new(0),
             message_bytes_max: Cell::new(0),
             append_time: Cell::new(false),
+            is_import_only: Cell::new(false),
             acknowledged: Cell::new(Offset(0)),
             waiting: RefCell::default(),
             searches: published::Searches::default(),
@@ -110,6 +112,13 @@ impl Partition {
     pub fn set(&self, settings: &TopicSettings) {
         self.message_bytes_max.set(settings.message_bytes_max);
         self.append_time.set(settings.append_time);
+        self.is_import_only.set(settings.is_import_only);
+    }
+
+    /// Whether records arrive only by imports.
+    #[must_use]
+    pub fn is_import_only(&self) -> bool {
+        self.is_import_only.get()
     }
 
     /// Whether the partition is managed by Raft. An unreplicated partition holds no elections.

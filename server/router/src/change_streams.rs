@@ -11,7 +11,7 @@ use crate::{
     op::component,
     shards::Shards,
 };
-use millpond_query::pipeline::ChangeStream;
+use millpond_query::pipeline::{ChangeStream, OplogEnd};
 use millpond_resources::Activity;
 use millpond_runtime::{Nanos, Offset, Rt};
 use millpond_shard::{Changed, CommitTime, ReadChanges, ShardId};
@@ -55,7 +55,7 @@ impl ChangeStreams<'_> {
     ) -> Result<Stream> {
         self.metadata().catch_up().await?;
         let mut now = CommitTime::default();
-        let mut is_closed = options.start.is_some();
+        let mut is_closed = options.start.is_some() && options.oplog != Some(OplogEnd::Present);
         // Each further round follows a drop or a rename.
         while !is_closed {
             let shards = coverage.shards(&self.router.catalog.borrow());

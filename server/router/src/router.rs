@@ -28,7 +28,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 /// The temporary files of a core's queries may be this many times as large as their memory.
 const SPILL_FACTOR: usize = 128;
@@ -66,6 +66,8 @@ pub struct Parts {
     pub transactions: Arc<TransactionTable>,
     /// The node's right to evaluate off the cores.
     pub turn: Turn,
+    /// The seconds between two searches for expired documents: `ttlMonitorSleepSecs`.
+    pub expiry_period: watch::Sender<u32>,
 }
 
 /// A core's cursors, call links and lease on the catalog.
@@ -79,6 +81,7 @@ pub struct Router {
     pub(crate) activity: Rc<Activity>,
     pub(crate) transactions: Arc<TransactionTable>,
     turn: Turn,
+    pub(crate) expiry_period: watch::Sender<u32>,
     pub(crate) renames: Renames,
     pub(crate) deleted_topics: DeletedTopics,
     pub(crate) cursors: CursorTable,
@@ -120,7 +123,7 @@ impl Router {
         parts: Parts,
         cluster: Weak<dyn Cluster>,
     ) -> Rc<Self> {
-        let Parts { catalog, responses, activity, transactions, turn } = parts;
+        let Parts { catalog, responses, activity, transactions, turn, expiry_period } = parts;
         Rc::new(Self {
             cursors: CursorTable::default(),
             expires_cursors: Cell::new(false),
@@ -147,6 +150,7 @@ impl Router {
             activity,
             transactions,
             turn,
+            expiry_period,
         })
     }
 

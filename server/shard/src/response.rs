@@ -175,6 +175,8 @@ pub struct Changes {
     pub has_more: bool,
     /// The summary of the log up to `next`, if it is requested.
     pub authors: Option<Authors>,
+    /// Whether the first record of the log is among those read, and is later than the requested time.
+    pub is_from_start: bool,
 }
 
 /// What change streams need of a record.

@@ -146,7 +146,7 @@ proto_structs! {
         1: after, 2: from, 3: close, 4: wait_ms, 5: bytes_max, 6: wants_before, 7: wants_indexes,
         8: wants_authors,
     }
-    Changes { 1: next, 2: closed, 3: has_more, 4: changes, 5: authors }
+    Changes { 1: next, 2: closed, 3: has_more, 4: changes, 5: authors, 6: is_from_start }
     Changed {
         1: offset, 2: time, 3: logged, 4: closed, 5: transaction, 6: write_number, 7: kind,
         8: document, 9: description, 10: previous, 11: before, 12: copied, 13: has_several_writers,

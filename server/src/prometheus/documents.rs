@@ -44,6 +44,11 @@ const GAUGES: &[Column] = &[
     ("balancer_refusals", "Problems that the balancer cannot solve", |c| {
         c.documents.balancer_refusals
     }),
+    ("migrations", "Migrations that have not cut over", |c| c.documents.migrations),
+    ("migrations_failing", "Migrations that do not run, or report a problem", |c| {
+        c.documents.migrations_failing
+    }),
+    ("migration_lag_seconds", "Largest lag of a migration", |c| c.documents.migration_lag_s),
     ("shards_active", "Shards used in the last seconds", |c| c.documents.shards_active),
 ];
 

@@ -125,8 +125,29 @@ pub struct Session {
 /// The UUID of a session, and its principal.
 type SessionKey = ([u8; 16], Rc<str>);
 
+/// The commands on documents that a core has ended.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Ended {
+    /// Queries.
+    pub reads: Tally,
+    /// Writes of documents.
+    pub writes: Tally,
+    /// All others.
+    pub commands: Tally,
+    /// Those of all three that have failed.
+    pub failures: u64,
+    /// Those that have started a transaction.
+    pub starts: u64,
+    /// Those that have committed one.
+    pub commits: u64,
+    /// Those that have aborted one on request.
+    pub aborts: u64,
+}
+
 /// The activity of one core.
 pub struct Activity {
+    /// The commands that have ended.
+    pub ended: RefCell<Ended>,
     core: CoreId,
     cores: usize,
     /// Counts commands. It starts far from that of other nodes, so that a kill which reaches the
@@ -154,6 +175,7 @@ impl Activity {
             collections: RefCell::new(Recent::new(COLLECTIONS_KEPT)),
             namespace: RefCell::default(),
             statements: RefCell::default(),
+            ended: RefCell::default(),
             requests: Cell::new(0),
         }
     }

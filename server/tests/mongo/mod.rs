@@ -106,6 +106,12 @@ fn locations_are_found_through_their_indexes() {
 }
 
 #[test]
+fn applications_and_tools_find_what_they_rely_on() {
+    let guide = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/replace-debezium.md");
+    run("moving_in.py", &[crate::harness::command::MILLPOND, &ports(4).to_string(), guide]);
+}
+
+#[test]
 fn searches_find_text_and_vectors() {
     let node = Node::start();
     run("search.py", &[&node.core_address(0)]);

@@ -2,6 +2,7 @@
 
 mod collection_failures;
 mod collections;
+mod import;
 
 use crate::harness::{
     Node,

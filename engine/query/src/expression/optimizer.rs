@@ -12,8 +12,7 @@ use crate::{Code, Context, Error, Result};
 
 pub(super) fn optimize(node: &mut Node, context: &Context) -> Result<()> {
     match fold(node, context) {
-        // The variables of `$lookup` are constants here, but a condition may guard their use.
-        Err(error) if context.is_subquery() && !is_about_budget(&error) => Ok(()),
+        Err(error) if context.defers_failures() && !is_about_budget(&error) => Ok(()),
         result => result,
     }
 }

@@ -85,6 +85,13 @@ fn as_operators(value: ValueRef<'_>) -> Option<DocumentRef<'_>> {
     value.as_document().filter(|spec| spec.first().is_some_and(|(name, _)| is_operator(&name)))
 }
 
+fn is_path_operator(name: &[u8]) -> bool {
+    const ALL: &str = "$all $bitsAllClear $bitsAllSet $bitsAnyClear $bitsAnySet $elemMatch $eq \
+        $exists $geoIntersects $geoNear $geoWithin $gt $gte $in $lt $lte $mod $ne $near $nearSphere \
+        $nin $not $options $regex $size $type $within";
+    ALL.split(' ').any(|it| it.as_bytes() == name)
+}
+
 /// A parser of the conditions that are allowed in one place.
 #[derive(Clone, Copy)]
 pub(crate) struct Parser<'a> {
@@ -301,9 +308,13 @@ impl<'a> Parser<'a> {
             fail!(Code::BAD_VALUE, "$all needs an array")
         };
         let Some(first) = items.get(0) else { return Ok(Node::FALSE) };
-        let has_operators = as_operators(first).is_some();
+        // A document whose first name only looks like an operator is a value.
+        let operator_of = |item| {
+            as_operators(item).and_then(DocumentRef::first).filter(|it| is_path_operator(&it.0))
+        };
+        let has_operators = operator_of(first).is_some();
         let nodes = items.iter().map(|item| {
-            let predicate = match as_operators(item).and_then(DocumentRef::first) {
+            let predicate = match operator_of(item) {
                 Some((name, spec)) if has_operators && name == "$elemMatch" => {
                     self.elem_match(spec)
                 }

@@ -139,6 +139,9 @@ impl super::Index {
         key: &[u8],
         context: &Context,
     ) -> Result<Document> {
+        if let Some(super::Search::Text(text)) = &self.search {
+            return text.values_of(document, key, context);
+        }
         let mut values = DocumentBuilder::new();
         self.visit_keys(document, context, &mut |candidate, cursors| {
             if candidate == key && values.is_empty() {

@@ -100,7 +100,8 @@ impl Index {
             .filter_map(|it| if let Form::Geo(grid) = it.form { Some(grid) } else { None })
     }
 
-    fn is_for_text(&self) -> bool {
+    /// Returns whether this is a text index.
+    pub fn is_for_text(&self) -> bool {
         matches!(self.search, Some(Search::Text(_)))
     }
 

@@ -106,8 +106,12 @@ impl Index {
         shared.extend(spec.iter().filter(|(name, _)| name != "key" && !options.contains_key(name)));
         shared.append("key", doc! {"any": 1});
         let plain = Self::parse(&shared.finish(), default_collation)?;
-        if plain.collator.is_some() || plain.refuses_duplicates() {
-            fail!(INVALID, "a text index cannot be unique or have a collation");
+        if plain.collator.is_some() {
+            fail!(INVALID, "a text index cannot have a collation");
+        }
+        let has_suffix = pattern.iter().last().is_none_or(|(name, _)| name != "_ftsx");
+        if plain.option("prepareUnique").is_some() || plain.is_unique() && has_suffix {
+            fail!(INVALID, "a text index is unique only from its start, and with the text last");
         }
         let mut listed = DocumentBuilder::new();
         for (name, value) in &plain.spec {

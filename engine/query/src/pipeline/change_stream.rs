@@ -24,6 +24,25 @@ pub struct ChangeStream {
     pub before: ImageMode,
     /// `showExpandedEvents`, if it is given.
     pub is_expanded: Option<bool>,
+    /// `asOplog`, which is not MongoDB's: the events have the form of entries of its oplog.
+    pub oplog: Option<OplogEnd>,
+    /// Whether the pipeline ends with `$changeStreamSplitLargeEvent`.
+    pub splits_events: bool,
+    /// The fragments of the first event that the client has had before it resumed.
+    pub fragments_seen: usize,
+}
+
+/// The field that the token of a fragment has, unless that is the last of its event. The rest of such
+/// a token is the position before the event.
+pub const FRAGMENT_FIELD: &str = "_fragment";
+
+/// Where a stream in the form of an oplog ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OplogEnd {
+    /// Nowhere.
+    Never,
+    /// At the time when it is opened.
+    Present,
 }
 
 /// Whether events have a version of their document.
@@ -52,9 +71,10 @@ impl ChangeStream {
                 optional("fullDocument"),
                 optional("fullDocumentBeforeChange"),
                 optional("showExpandedEvents"),
+                optional("asOplog"),
             ],
         );
-        let [resume_after, start_after, time, cluster, after, before, expanded] =
+        let [resume_after, start_after, time, cluster, after, before, expanded, oplog] =
             OPTIONS.arguments("$changeStream", spec)?;
         let after = match string("fullDocument", after)? {
             None | Some("default") => ImageMode::Off,
@@ -67,7 +87,18 @@ impl ChangeStream {
         };
         let is_expanded = boolean("showExpandedEvents", expanded, false)?;
         let (start, progress) = parse_start(resume_after, start_after, present(time))?.unzip();
+        let oplog = match string("asOplog", oplog)? {
+            None => None,
+            Some("tail") => Some(OplogEnd::Never),
+            Some("untilNow") => Some(OplogEnd::Present),
+            Some(other) => fail!(Code::BAD_VALUE, "'{other}' is not a value of 'asOplog'"),
+        };
+        let token = present(resume_after).or(start_after).and_then(ValueRef::as_document);
+        let fragment = token.and_then(|token| token.get(FRAGMENT_FIELD)?.as_i64());
         Ok(Self {
+            oplog,
+            splits_events: false,
+            fragments_seen: fragment.and_then(|it| usize::try_from(it).ok()).unwrap_or(0),
             start,
             progress: progress.flatten().map(Box::new),
             is_cluster_wide: boolean("allChangesForCluster", cluster, false)?,

@@ -52,7 +52,7 @@ use millpond_bson::{ArrayRef, DOCUMENT_BYTES_MAX, Document};
 
 pub use self::{
     at_shard::{Remaining, ShardPipeline},
-    change_stream::{ChangeStream, ImageMode},
+    change_stream::{ChangeStream, FRAGMENT_FIELD, ImageMode, OplogEnd},
     counts::{StageCounts, Work},
     logical::{IdSelection, LogicalPlan, LogicalStage, ScanPlan},
     outline::{Outline, PlanCounts},
@@ -365,7 +365,7 @@ impl Pipeline {
             if let Some((index, document)) = self.moving.take() {
                 if index == self.stages.len() {
                     self.context.charge(4)?;
-                    return output(document);
+                    return output(document, &self.source);
                 }
                 self.deliver(index, document)?;
             } else if let Some(&index) = self.producers.last() {
@@ -479,8 +479,9 @@ impl Pipeline {
     }
 }
 
-fn output(document: Document) -> Result<Step> {
-    if document.byte_len() > OUTPUT_BYTES_MAX {
+fn output(document: Document, source: &Source) -> Result<Step> {
+    let is_split = matches!(source, Source::ChangeStream(stream) if stream.splits_events);
+    if document.byte_len() > OUTPUT_BYTES_MAX && !is_split {
         fail!(10334, "a result of {} bytes is larger than a document may be", document.byte_len());
     }
     Ok(Step::Document(document))

@@ -50,6 +50,24 @@ pub struct Find {
     pub limit: Option<u64>,
 }
 
+impl Find {
+    /// Returns the stages of an aggregation that does the same. They ignore a sort by `$natural`.
+    pub fn stages(&self) -> impl Iterator<Item = Document> {
+        let count = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
+        let is_sorted = self.sort.len() > usize::from(self.sort.contains_key("$natural"));
+        let stages = [
+            (!self.filter.is_empty()).then(|| doc! {"$match": self.filter}),
+            is_sorted.then(|| doc! {"$sort": self.sort}),
+            (self.skip > 0).then(|| doc! {"$skip": count(self.skip)}),
+            self.limit.map(|limit| doc! {"$limit": count(limit)}),
+            (!self.projection.is_empty()).then(|| doc! {"$project": self.projection}),
+        ];
+        stages.into_iter().flatten()
+    }
+}
+
+const SPLIT: &str = "$changeStreamSplitLargeEvent";
+
 impl LogicalPlan {
     /// Parses the arguments of `find`.
     pub fn find(find: &Find, context: &Context) -> Result<Self> {
@@ -100,6 +118,16 @@ impl LogicalPlan {
             }
             if plan.sink.is_some() {
                 fail!(40601, "$out and $merge can only be the last stage of a pipeline");
+            } else if matches!(&plan.source, Source::ChangeStream(it) if it.splits_events) {
+                fail!(7182802, "{SPLIT} can only be the last stage of a pipeline");
+            } else if name == SPLIT {
+                let Source::ChangeStream(stream) = &mut plan.source else {
+                    fail!(7182804, "{SPLIT} can only be used in a change stream")
+                };
+                if spec.as_document().is_none_or(|it| !it.is_empty()) {
+                    fail!(7182800, "{SPLIT} requires an empty object");
+                }
+                stream.splits_events = true;
             } else if name == "$geoNear" {
                 plan.stages.extend(geo_near::parse(spec, context)?);
             } else if name == "$sortByCount" {
@@ -112,7 +140,8 @@ impl LogicalPlan {
             if treatment == Treatment::Consumes {
                 context.metadata().clear();
             }
-            if matches!(plan.source, Source::ChangeStream(_)) && !maps_each_document(&plan) {
+            let has_tokens = matches!(&plan.source, Source::ChangeStream(it) if it.oplog.is_none());
+            if has_tokens && !maps_each_document(&plan) {
                 fail!(20, "{name} cannot follow $changeStream");
             }
         }

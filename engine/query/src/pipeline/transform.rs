@@ -116,7 +116,9 @@ impl UpdatePipeline {
         let _evaluation = context.begin();
         let mut transforms = Vec::new();
         for (name, spec) in options::stages(stages)? {
-            let Some(transform) = Transform::parse(&name, spec, context)? else {
+            // MongoDB does not fold the constants of an update.
+            let parse = || Transform::parse(&name, spec, context);
+            let Some(transform) = context.deferring_failures(parse)? else {
                 fail!(72, "{name} is not allowed within an update");
             };
             transforms.push(transform);

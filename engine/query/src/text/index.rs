@@ -15,6 +15,8 @@ const WEIGHTS_MAX: usize = 1000;
 pub(super) const KEY_TERM_BYTES_MAX: usize = 256;
 /// The memory of a key in a set, besides its bytes.
 const KEY_OVERHEAD_BYTES: usize = 64;
+/// The factor for a string that is nothing but the term.
+const WHOLE_STRING_BOOST: f64 = 1.1;
 /// MongoDB's `CannotBuildIndexKeys`.
 const CANNOT_BUILD_INDEX_KEYS: i32 = 201;
 
@@ -28,6 +30,8 @@ pub struct TextIndex {
     language: Language,
     /// The field by which a document or an embedded document names its own language.
     language_field: Str,
+    /// Whether a key ends with the score of its term. MongoDB's unique index compares that too.
+    has_scores: bool,
     key: Document,
     options: Document,
 }
@@ -37,6 +41,17 @@ pub(super) struct Passage<'a> {
     pub(super) text: &'a str,
     pub(super) language: Language,
     pub(super) weight: f64,
+}
+
+impl Passage<'_> {
+    /// Returns the score of a term that is `count` of the `total` terms of the passage.
+    pub(super) fn score(&self, term: &str, count: i32, total: i32) -> f64 {
+        // Each further occurrence counts half as much as the one before.
+        let frequency = 2.0 - 0.5_f64.powi(count - 1);
+        let share = 0.5 + 0.5 * f64::from(count) / f64::from(total);
+        let boost = if self.text.eq_ignore_ascii_case(term) { WHOLE_STRING_BOOST } else { 1.0 };
+        self.weight * frequency * share * boost
+    }
 }
 
 impl TextIndex {
@@ -68,10 +83,8 @@ impl TextIndex {
                 return Err(Error::type_mismatch("'textIndexVersion' must be a number"));
             }
             Some(version) => match version.as_i32() {
-                Some(3) => {}
-                Some(old @ (1 | 2)) => {
-                    return Err(Error::unsupported(format!("textIndexVersion {old}")));
-                }
+                // The index is built anew, so it gets the newest version, and is listed with that.
+                Some(1..=3) => {}
                 _ => return Err(invalid(format!("cannot have the version {version}"))),
             },
         }
@@ -81,7 +94,8 @@ impl TextIndex {
             "language_override": language_field,
             "textIndexVersion": 3,
         };
-        Ok(Self { prefix, weights, language, language_field, key, options })
+        let has_scores = spec.get("unique").is_some_and(|it| it.is_truthy());
+        Ok(Self { prefix, weights, language, language_field, has_scores, key, options })
     }
 
     /// Returns the key pattern as it is listed: `_fts` and `_ftsx` replace the text fields.
@@ -99,7 +113,8 @@ impl TextIndex {
         &self.prefix
     }
 
-    /// Returns the keys of a document: for each term, the values of the prefix and the term.
+    /// Returns the keys of a document: for each term, the values of the prefix, the term and, if the
+    /// index is unique, its score.
     ///
     /// # Errors
     /// A field of the prefix is an array, or the document names an unknown language.
@@ -108,6 +123,10 @@ impl TextIndex {
         let mut prefix = Vec::new();
         for path in &self.prefix {
             key::append(&mut prefix, prefix_value(document, path, context)?);
+        }
+        if self.has_scores {
+            let scores = self.scores(document, context)?.into_iter();
+            return Ok(scores.map(|(term, score)| scored_key(&prefix, &term, score)).collect());
         }
         let mut keys = BTreeSet::new();
         self.passages(document.view(), context, &mut |passage| {
@@ -119,6 +138,45 @@ impl TextIndex {
             })
         })?;
         Ok(keys)
+    }
+
+    /// Returns the values of the fields of a key that ends with a score.
+    pub fn values_of(
+        &self,
+        document: &Document,
+        key: &[u8],
+        context: &Context,
+    ) -> Result<Document> {
+        let (mut prefix, mut values) = (Vec::new(), DocumentBuilder::new());
+        for (path, (name, _)) in self.prefix.iter().zip(&self.key) {
+            let value = prefix_value(document, path, context)?;
+            key::append(&mut prefix, value);
+            values.append(name, value);
+        }
+        let mut scores = self.scores(document, context)?.into_iter();
+        let (term, score) = scores.find(|it| scored_key(&prefix, &it.0, it.1) == key).unzip();
+        values.append("_fts", term).append("_ftsx", score);
+        Ok(values.finish())
+    }
+
+    /// Returns the score of each term of a document.
+    fn scores(&self, document: &Document, context: &Context) -> Result<BTreeMap<String, f64>> {
+        let mut scores = BTreeMap::<String, f64>::new();
+        self.passages(document.view(), context, &mut |passage| {
+            let (mut counts, mut total) = (BTreeMap::<String, i32>::new(), 0);
+            Analyzer::insensitive(passage.language).terms(passage.text, context, |term| {
+                total += 1;
+                *counts.entry(term.into()).or_default() += 1;
+                context.charge(2)?;
+                context.allocate(KEY_OVERHEAD_BYTES + term.len())
+            })?;
+            for (term, count) in counts {
+                let score = passage.score(&term, count, total);
+                *scores.entry(term).or_default() += score;
+            }
+            Ok(())
+        })?;
+        Ok(scores)
     }
 
     pub(super) fn language(&self) -> Language {
@@ -146,6 +204,12 @@ pub(super) fn term_key(prefix: &[u8], term: &str) -> Vec<u8> {
 }
 
 /// A walk through a document. Its recursion follows the nesting, which BSON bounds.
+fn scored_key(prefix: &[u8], term: &str, score: f64) -> Vec<u8> {
+    let mut key = term_key(prefix, term);
+    key::append(&mut key, score);
+    key
+}
+
 struct Walk<'a> {
     index: &'a TextIndex,
     /// The weight of the fields that have none of their own, if these are indexed.

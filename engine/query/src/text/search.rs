@@ -13,8 +13,6 @@ use crate::{Code, Context, Result, error::fail};
 
 /// The memory of a term or a phrase, besides its bytes.
 const TERM_OVERHEAD_BYTES: usize = 64;
-/// The factor for a string that is nothing but the term.
-const WHOLE_STRING_BOOST: f64 = 1.1;
 
 /// A `$text` query on the collection's text index.
 #[derive(Debug)]
@@ -138,12 +136,7 @@ impl TextSearch {
             if is_sensitive { Ok(()) } else { check(term) }
         })?;
         for (term, count) in counts {
-            // Each further occurrence counts half as much as the one before.
-            let frequency = 2.0 - 0.5_f64.powi(count - 1);
-            let share = 0.5 + 0.5 * f64::from(count) / f64::from(total);
-            let boost =
-                if passage.text.eq_ignore_ascii_case(term) { WHOLE_STRING_BOOST } else { 1.0 };
-            found.score += passage.weight * frequency * share * boost;
+            found.score += passage.score(term, count, total);
         }
         Ok(())
     }

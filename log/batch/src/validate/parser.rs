@@ -37,6 +37,8 @@ pub(super) struct RecordParser {
     codec: Compression,
     base_timestamp: i64,
     count: u32,
+    /// The offset deltas that are still free.
+    deltas: std::ops::Range<i64>,
     /// Records that were parsed to their end.
     records: u32,
     next: Next,
@@ -58,6 +60,7 @@ impl RecordParser {
             codec: header.compression().unwrap_or_default(),
             base_timestamp: header.base_timestamp,
             count: header.count,
+            deltas: 0..header.record_span() as i64,
             records: 0,
             next: Next::Record,
             skip: 0,
@@ -205,9 +208,10 @@ impl RecordParser {
         let offset = varint::take(&mut rest, "offsetDelta")?;
         let key = nullable(&mut rest, "record key")?;
         *body = rest;
-        if offset != i64::from(self.records) {
+        if offset != self.deltas.start && !self.rules.is_import || !self.deltas.contains(&offset) {
             return Err(BatchError::Field { field: "offsetDelta", value: offset });
         }
+        self.deltas.start = offset + 1;
         // Wraps on overflow, as the reader does.
         let timestamp = self.base_timestamp.wrapping_add(delta);
         self.max_timestamp = self.max_timestamp.max(timestamp);

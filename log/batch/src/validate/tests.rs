@@ -117,7 +117,7 @@ proptest! {
         let validated = validate(&batch, Rules::ANY);
         if let Ok(validated) = &validated {
             let newest = read.iter().flatten().map(|record| record.timestamp).max();
-            prop_assert_eq!(Some(validated.max_timestamp), newest.map(|newest| newest.max(-1)));
+            prop_assert_eq!(Some(validated.corrected.max_timestamp), newest.map(|newest| newest.max(-1)));
         }
         let is_timeless =
             matches!(validated, Err(BatchError::Field { field: "baseTimestamp", .. }));
@@ -233,7 +233,10 @@ fn invalid_producer_headers_are_rejected() {
 #[test]
 fn a_base_timestamp_without_timestamps_is_refused() {
     let batch = build(Compression::None, &rows(&[-1]));
-    assert_eq!(validate(&batch, Rules::ANY).map(|validated| validated.max_timestamp), Ok(-1));
+    assert_eq!(
+        validate(&batch, Rules::ANY).map(|validated| validated.corrected.max_timestamp),
+        Ok(-1)
+    );
     let mut builder = Builder::new(Compression::None, 100);
     builder.append(NOW, None, None, NO_HEADERS);
     let mut batch = builder.build(None).expect("built");

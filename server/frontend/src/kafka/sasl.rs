@@ -39,7 +39,7 @@ pub(super) async fn authenticate(
 ) -> Result<Vec<Bytes>, WireError> {
     let req: SaslAuthenticateRequest = decoded(request)?;
     let response = SaslAuthenticateResponse::default();
-    let response = match login::advance(frontend, conn, &req.auth_bytes).await {
+    let response = match login::advance(frontend, conn, None, &req.auth_bytes).await {
         Ok(auth_bytes) => response.succeeded().with_auth_bytes(auth_bytes.into()),
         Err(LoginError::IllegalState) => {
             let why = StrBytes::from_static_str("SaslAuthenticate comes after SaslHandshake, once");

@@ -71,7 +71,9 @@ pub(super) async fn describe(
     let describe_user = |name: &str, kept: &BTreeMap<Mechanism, Credential>| {
         let result =
             DescribeUserScramCredentialsResult::default().with_user(text(name)).succeeded();
-        result.with_credential_infos(kept.iter().map(info).collect())
+        result.with_credential_infos(
+            kept.iter().filter(|it| Mechanism::ALL.contains(it.0)).map(info).collect(),
+        )
     };
     let results = if times.is_empty() {
         catalog.users().map(|(name, kept)| describe_user(name, kept)).collect()

@@ -140,6 +140,35 @@ impl<'a> Call<'a> {
         self.origin.swap(&other.origin);
     }
 
+    /// Runs another command on behalf of this one. The caller checks the rights that its row names.
+    pub(super) async fn nested(
+        &self,
+        database: &str,
+        mut command: DocumentBuilder,
+        handler: impl AsyncFnOnce(&Call<'_>) -> Result,
+    ) -> Result {
+        command.append("$db", database);
+        let request = Request::from(command.finish());
+        let common = Common::parse(&request, &[])?;
+        let mut inner = Call::new(self.frontend, self.conn, &request, common, self.rt().mono());
+        inner.caller.deadline = self.caller.deadline;
+        inner.caller.bypasses_validation = self.caller.bypasses_validation;
+        Box::pin(handler(&inner)).await
+    }
+
+    /// Returns the same command outside its transaction.
+    pub(super) fn outside_transaction(&self) -> Self {
+        self.with_caller(Caller { transaction: None, ..self.caller.clone() })
+    }
+
+    /// Whether the client has this role on this database.
+    pub(super) fn has_role(&self, role: &str, database: &str) -> bool {
+        let (user, catalog) = (self.conn.user(), self.frontend.core.catalog.borrow());
+        user.is_some_and(|user| {
+            catalog.account(&user).is_some_and(|it| it.has_role(role, database))
+        })
+    }
+
     pub(super) fn rt(&self) -> &Runtime {
         &self.frontend.core.rt
     }

@@ -2,8 +2,11 @@
 //!
 //! They take no locks. A result may include concurrent changes.
 
-use super::call::{Call, Reply, Result, compute, not_found};
-use millpond_bson::{Array, Document, DocumentBuilder, Value, ValueRef, array, doc};
+use super::{
+    call::{Call, Reply, Result, compute, not_found},
+    indexes,
+};
+use millpond_bson::{Array, ArrayBuilder, Document, DocumentBuilder, Value, ValueRef, array, doc};
 use millpond_metadata::{
     catalog::{Collection, Namespace},
     security::acl::Operation::{Describe, Read},
@@ -11,7 +14,7 @@ use millpond_metadata::{
 use millpond_mongo::{
     ID_INDEX,
     command::{
-        maintenance::{self, DataSize},
+        maintenance::{self, DataSize, SplitVector},
         options::Kind,
     },
     ensure,
@@ -30,6 +33,7 @@ use std::{collections::BTreeSet, mem, sync::Arc};
 
 /// Memory of one collection in the reply to `dbHash`, in bytes.
 const HASHED_COLLECTION_BYTES: usize = 2048;
+const SPLIT_KEYS_BYTES_MAX: usize = 1 << 20;
 const CHUNKS_OUT_OF_ORDER: Code = Code(10040);
 
 /// Returns a collection that is not a view, if it exists.
@@ -152,6 +156,60 @@ pub(super) async fn data_size(call: &Call<'_>) -> Result {
         "millis": ((call.rt().mono() - began) / 1_000_000) as i64,
         "estimate": is_estimate,
     }))
+}
+
+/// Returns keys that divide a collection into parts of half the given size, or into two.
+pub(super) async fn split_vector(call: &Call<'_>) -> Result {
+    let SplitVector { namespace, pattern, range, part_bytes, keys_max } =
+        maintenance::split_vector(call.request)?;
+    let namespace = Namespace::parse(namespace)?;
+    call.authorize(&[Read], &namespace)?;
+    let leads = |spec: &&Document| {
+        let key = spec.get("key").and_then(ValueRef::as_document).unwrap_or_default();
+        key.iter().map(|it| it.0).take(pattern.len()).eq(pattern.iter().map(|it| it.0))
+    };
+    let is_indexed = indexes::specs_of(call, &namespace)
+        .await?
+        .iter()
+        .any(|it| leads(&it) && has_every_document(it));
+    ensure!(is_indexed, Code::INDEX_NOT_FOUND, "couldn't find index over splitting key {pattern}");
+    let totals = call.documents().statistics().totals(&namespace).await?.unwrap_or_default();
+    let filter = range.map(|(min, max)| between(&min, &max)).unwrap_or_default();
+    let sort: Document = pattern.iter().map(|(name, _)| (name, 1)).collect();
+    let find = Find { filter, projection: sort.clone(), sort, ..Find::default() };
+    let (queries, options) = (call.documents().queries(), ReadOptions::default());
+    let (step, keys_max) = match part_bytes {
+        Some(bytes) if bytes > totals.bytes => (u64::MAX, 0),
+        Some(bytes) => (bytes / (2 * totals.bytes / totals.documents.max(1)).max(1), keys_max),
+        None => (queries.count(&namespace, &find, &options).await?.value / 2, 1),
+    };
+    let (mut keys, mut last, mut passed) = (ArrayBuilder::new(), None, 0);
+    let add = async |document: &Document| {
+        let value = |path: &[u8]| {
+            path.split(|it| *it == b'.')
+                .try_fold(ValueRef::from(document), |it, name| it.as_document()?.get(name))
+        };
+        if last.is_none() || passed >= step && (keys.len() as u64) < keys_max {
+            let key: Document = pattern
+                .iter()
+                .map(|(path, _)| (path, value(&path).unwrap_or(ValueRef::Null)))
+                .collect();
+            let is_new = last.as_ref().is_some_and(|last| *last != key);
+            if is_new && keys.byte_len() + key.byte_len() < SPLIT_KEYS_BYTES_MAX {
+                keys.push(&key);
+                passed = 0;
+                last = Some(key);
+                return Ok(());
+            }
+            last.get_or_insert(key);
+        }
+        passed += 1;
+        Ok(())
+    };
+    if keys_max > 0 {
+        queries.for_each(queries.find(&namespace, &find, &options).await?, add).await?;
+    }
+    Ok(doc! {"splitKeys": keys.finish()}.into())
 }
 
 /// Returns the filter for the keys from `min` to before `max`. Arrays compare as keys do.

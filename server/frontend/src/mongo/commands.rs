@@ -1,11 +1,12 @@
 //! The table of commands. To add one, write its parser in `millpond_mongo`, its handler, and a row.
 
 use super::{
-    backups,
+    apply_ops, backups,
     call::{Call, Result},
     checks, collections, diagnostics, dropped, fail_point, handshake, host, indexes, listings,
     operations, options, plan_cache, profiler, projections, reads, regions, replica_set,
-    search_indexes, sessions, settings, sharding, stable_api, status, transactions, users, writes,
+    search_indexes, sessions, settings, sharding, stable_api, status, transactions, user_dumps,
+    users, writes,
 };
 use Right::{Anonymous, Cluster, Collection, InHandler, User};
 use millpond_bson::{DocumentBuilder, doc};
@@ -86,6 +87,7 @@ commands! {
     getMore => reads::get_more, InHandler, [Stable, Reads, Snapshot, Transactional];
     killCursors => reads::kill_cursors, User, [Stable, Reads, Snapshot, Transactional];
     explain => reads::explain, InHandler, [Stable];
+    applyOps => apply_ops::apply, InHandler, [Writes];
 
     hello => handshake::hello, Anonymous, [Stable, Transactional];
     isMaster | ismaster => handshake::hello, Anonymous, [];
@@ -94,7 +96,7 @@ commands! {
     authenticate => handshake::authenticate, Anonymous, [Stable];
     logout => handshake::logout, Anonymous, [];
 
-    create => options::create, Collection(&[Create]), [Stable, Writes];
+    create => options::create, Collection(&[Create]), [Stable, Writes, Transactional];
     collMod => options::coll_mod, Collection(&[AlterConfigs]), [Stable, Writes];
     convertToCapped => options::convert_to_capped, InHandler, [Writes];
     cloneCollectionAsCapped => options::clone_as_capped, Collection(&[Read]), [Writes];
@@ -103,7 +105,7 @@ commands! {
     drop => collections::drop_collection, Collection(&[Delete]), [Stable, Writes];
     dropDatabase => collections::drop_database, InHandler, [Stable, Writes];
     renameCollection => collections::rename, InHandler, [Admin, Writes];
-    createIndexes => indexes::create, Collection(&[Alter]), [Stable, Writes];
+    createIndexes => indexes::create, Collection(&[Alter]), [Stable, Writes, Transactional];
     dropIndexes | deleteIndexes => indexes::drop, Collection(&[Alter]), [Stable, Writes];
     listIndexes => indexes::list, Collection(&[Describe]), [Stable];
     planCacheClear => plan_cache::clear, Collection(&[Alter]), [];
@@ -193,15 +195,17 @@ commands! {
     validate => checks::validate, Collection(&[Read]), [];
     dbHash | dbhash => checks::db_hash, InHandler, [];
     dataSize | datasize => checks::data_size, InHandler, [];
+    splitVector => checks::split_vector, InHandler, [];
     filemd5 => checks::file_md5, InHandler, [];
 
-    createUser => users::create, Cluster(Alter), [Writes];
-    updateUser => users::update, Cluster(Alter), [Writes];
-    dropUser => users::drop, Cluster(Alter), [Writes];
+    createUser => users::create, InHandler, [Writes];
+    updateUser => users::update, InHandler, [Writes];
+    dropUser => users::drop, InHandler, [Writes];
     dropAllUsersFromDatabase => users::drop_all, Cluster(Alter), [Writes];
-    grantRolesToUser => users::grant, Cluster(Alter), [Writes];
-    revokeRolesFromUser => users::revoke, Cluster(Alter), [Writes];
+    grantRolesToUser => users::grant, InHandler, [Writes];
+    revokeRolesFromUser => users::revoke, InHandler, [Writes];
     invalidateUserCache => users::refresh, Cluster(Describe), [Admin];
+    _mergeAuthzCollections => user_dumps::merge, Cluster(Alter), [Admin, Writes];
     usersInfo => users::users_info, InHandler, [];
     rolesInfo => users::roles_info, User, [];
 
@@ -286,7 +290,10 @@ impl Row {
     pub(super) fn is_query(&self) -> bool {
         use Id::{aggregate, count, distinct, explain, find, getMore};
         matches!(self.id, find | aggregate | count | distinct | getMore | explain)
-            || matches!(self.id, Id::validate | Id::dbHash | Id::dataSize | Id::filemd5)
+            || matches!(
+                self.id,
+                Id::validate | Id::dbHash | Id::dataSize | Id::filemd5 | Id::splitVector
+            )
     }
 }
 

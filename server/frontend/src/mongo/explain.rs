@@ -135,6 +135,9 @@ fn wrap(read: Document, find: &Find, command: &str, explained: &Explained) -> Do
         return doc! {"stage": "RECORD_STORE_FAST_COUNT"};
     }
     let stage = read.get("stage").and_then(ValueRef::as_str);
+    if stage == Some("IDHACK") && command == "find" && find.skip == 0 {
+        return doc! {"stage": "EXPRESS_IXSCAN", "keyPattern": "{ _id: 1 }", "indexName": "_id_"};
+    }
     let is_covered = matches!(stage, Some("IXSCAN" | "DISTINCT_SCAN" | "SORT_MERGE"));
     let projection = if is_covered { "PROJECTION_COVERED" } else { "PROJECTION_DEFAULT" };
     let is_sorting = !find.sort.is_empty() && !explained.sorted_by_scan;

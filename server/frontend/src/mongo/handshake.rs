@@ -1,11 +1,16 @@
-//! `hello` and authentication. Users belong to the cluster, so `authSource` has no effect.
+//! `hello` and authentication.
 
 use super::{
     call::{Call, Reply, Result},
     replica_set,
 };
-use crate::{conn::ANONYMOUS, login, sasl::Login};
+use crate::{
+    conn::ANONYMOUS,
+    login,
+    sasl::{Login, SaslMechanism},
+};
 use millpond_bson::{Document, Value, doc};
+use millpond_metadata::security::Mechanism::ScramSha1;
 use millpond_mongo::{
     Request,
     command::connection,
@@ -39,21 +44,25 @@ pub(super) async fn sasl_start(call: &Call<'_>) -> Result {
 
 async fn start(call: &Call<'_>, request: &Request) -> Result<Document> {
     let start = connection::sasl_start(request)?;
+    let is_legacy = start.mechanism == ScramSha1.name();
+    if is_legacy {
+        login::start(call.conn, SaslMechanism::Scram(ScramSha1));
+    }
     ensure!(
-        login::choose(call.conn, start.mechanism),
+        is_legacy || login::choose(call.conn, start.mechanism),
         Code::MECHANISM_UNAVAILABLE,
         "this mechanism is not available: use {SCRAM}"
     );
     call.conn.principal.replace(ANONYMOUS.into());
     let has_empty_round = start.mechanism.starts_with("SCRAM") && !start.skips_empty_round;
     call.conn.sasl_empty_round.set(has_empty_round);
-    advance(call, start.payload).await
+    advance(call, start.database.unwrap_or(call.common.database), start.payload).await
 }
 
 pub(super) async fn sasl_continue(call: &Call<'_>) -> Result {
     let payload = connection::sasl_continue(call.request)?;
     if !is_done(call) {
-        return Ok(advance(call, payload).await?.into());
+        return Ok(advance(call, call.common.database, payload).await?.into());
     }
     let is_expected = call.conn.sasl_empty_round.take();
     ensure!(is_expected, Code::PROTOCOL_ERROR, "no authentication is in progress");
@@ -61,8 +70,8 @@ pub(super) async fn sasl_continue(call: &Call<'_>) -> Result {
 }
 
 /// Processes a SASL message. After a failure the connection cannot authenticate any more.
-async fn advance(call: &Call<'_>, payload: &[u8]) -> Result<Document> {
-    let response = login::advance(call.frontend, call.conn, payload).await;
+async fn advance(call: &Call<'_>, database: &str, payload: &[u8]) -> Result<Document> {
+    let response = login::advance(call.frontend, call.conn, Some(database), payload).await;
     let response = response.map_err(|_| authentication_failed())?;
     Ok(sasl_reply(is_done(call) && !call.conn.sasl_empty_round.get(), response))
 }

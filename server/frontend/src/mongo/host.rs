@@ -67,3 +67,9 @@ pub(super) async fn process_memory(call: &Call<'_>) -> Result<Document> {
     };
     read(call, job).await
 }
+
+/// Returns the page faults of the process that have read the disk: field 12 in proc_pid_stat(5).
+pub(super) async fn page_faults(call: &Call<'_>) -> Result<Option<i64>> {
+    read(call, || line("/proc/self/stat", "")?.rsplit(") ").next()?.split(' ').nth(9)?.parse().ok())
+        .await
+}

@@ -8,15 +8,18 @@ use millpond_mongo::{
         index::{self, IndexChange},
         options::Kind,
     },
+    ensure,
     reply::{count, describe},
 };
-use millpond_query::{Error, index::Index};
+use millpond_query::{Code, Error, index::Index};
 use millpond_router::{DocumentError, options_of};
 
 pub(super) async fn create(call: &Call<'_>) -> Result {
     let (namespace, specs) = (call.namespace()?, call.parse(index::create_indexes).await?);
     check_writable(&namespace)?;
-    let documents = call.documents();
+    let (is_in_transaction, outside) =
+        (call.caller.transaction.is_some(), call.outside_transaction());
+    let documents = outside.documents();
     let existing = documents.metadata().collection(&namespace).await?;
     let options = existing.as_deref().map(options_of).unwrap_or_default();
     if Kind::of(&options) == Kind::View {
@@ -24,6 +27,9 @@ pub(super) async fn create(call: &Call<'_>) -> Result {
     }
     let mut indexes = parse_all(call, specs, collation_of(&options)).await?;
     indexes.retain(|index| !index.is_id());
+    if is_in_transaction && existing.is_some() {
+        check_quick(&outside, &namespace, &indexes).await?;
+    }
     if existing.is_none() {
         call.authorize(&[Create], &namespace)?;
         documents.namespaces().create(&namespace, &options).await?;
@@ -36,6 +42,18 @@ pub(super) async fn create(call: &Call<'_>) -> Result {
     reply.append("createdCollectionAutomatically", existing.is_none());
     reply.append_some("note", (before == after).then_some("all indexes already exist"));
     Ok(reply.into())
+}
+
+/// Fails unless a collection is empty or has these indexes, as MongoDB requires in a transaction.
+async fn check_quick(call: &Call<'_>, namespace: &Namespace, indexes: &[Index]) -> Result<()> {
+    let totals = call.documents().statistics().totals(namespace).await?.unwrap_or_default();
+    let specs = specs_of(call, namespace).await?;
+    ensure!(
+        totals.documents == 0 || indexes.iter().all(|it| specs.contains(it.spec())),
+        Code::OPERATION_NOT_SUPPORTED_IN_TRANSACTION,
+        "a transaction can create an index only on a new collection, and {namespace} has documents"
+    );
+    Ok(())
 }
 
 pub(super) async fn drop(call: &Call<'_>) -> Result {
@@ -84,7 +102,7 @@ pub(super) async fn modify(
 }
 
 /// Returns the specifications of a collection's indexes, with that on `_id` first.
-async fn specs_of(call: &Call<'_>, namespace: &Namespace) -> Result<Vec<Document>> {
+pub(super) async fn specs_of(call: &Call<'_>, namespace: &Namespace) -> Result<Vec<Document>> {
     let documents = call.documents();
     let collection =
         documents.metadata().collection(namespace).await?.ok_or_else(|| not_found(namespace))?;

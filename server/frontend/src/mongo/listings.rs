@@ -1,6 +1,9 @@
 //! Lists and sizes of databases and collections. They include only what the client may describe.
 
-use super::call::{Call, Reply, Result, not_found, stopped};
+use super::{
+    call::{Call, Reply, Result, not_found, stopped},
+    user_dumps,
+};
 use millpond_bson::{Array, ArrayBuilder, Document, doc};
 use millpond_metadata::{
     catalog::{Collection, Namespace},
@@ -64,10 +67,12 @@ pub(super) async fn collections(call: &Call<'_>) -> Result {
         ),
     };
     let has_views = collections.iter().any(|collection| is_view(collection));
+    let has_views = has_views.then_some(SYSTEM_VIEWS);
+    let computed = user_dumps::listed(call, call.database()?).iter().copied().chain(has_views);
     let entries = collections
         .into_iter()
         .map(move |it| entry(it.namespace.collection(), Some(it.uuid), &options_of(&it)))
-        .chain(has_views.then(|| entry(SYSTEM_VIEWS, None, &Document::new())));
+        .chain(computed.map(move |name| entry(name, None, &Document::new())));
     call.open_list(List::lazy(entries, bytes), &listing.filter, listing.cursor).await
 }
 

@@ -11,9 +11,12 @@
 //!   [`sharding`], [`diagnostics`], [`fail_point`]: the handlers
 //! - [`users`], [`operations`], [`status`], [`settings`], [`host`], [`checks`], [`profiler`]: the
 //!   handlers for administrators; [`tracking`] records what they report, with its [`origin`]
+//! - [`oplog`], [`apply_ops`], [`buckets`], [`user_dumps`]: MongoDB's internals that tools rely on
 //! - [`call`]: the argument and the result of a handler
 
+mod apply_ops;
 mod backups;
+mod buckets;
 mod call;
 mod checks;
 mod collections;
@@ -29,6 +32,7 @@ mod indexes;
 mod listings;
 mod memory;
 mod operations;
+mod oplog;
 mod options;
 mod origin;
 mod plan_cache;
@@ -46,6 +50,7 @@ mod status;
 mod tracking;
 mod transactions;
 mod transport;
+mod user_dumps;
 mod users;
 mod writes;
 

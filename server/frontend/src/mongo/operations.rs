@@ -209,7 +209,8 @@ fn describe_cursor(call: &Call<'_>, cursor: IdleCursor) -> Document {
 fn effective_users(call: &Call<'_>, principal: &str) -> Option<[Document; 1]> {
     let (name, catalog) = (principal.strip_prefix("User:")?, call.frontend.core.catalog.borrow());
     let account = catalog.account(name).unwrap_or_default();
-    (principal != crate::conn::ANONYMOUS).then(|| [doc! {"user": name, "db": &account.database}])
+    (principal != crate::conn::ANONYMOUS)
+        .then(|| [doc! {"user": account.name_of(name), "db": &account.database}])
 }
 
 fn session_id(id: [u8; 16], principal: &str) -> Document {

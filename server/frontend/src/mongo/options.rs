@@ -4,7 +4,10 @@ use super::call::{Call, Reply, Result, check_uuid, check_writable, not_found};
 use millpond_bson::Document;
 use millpond_metadata::{
     catalog::Namespace,
-    security::acl::Operation::{Create, Delete, Read, Write},
+    security::{
+        acl::Operation::{Create, Delete, Read, Write},
+        role::ADMIN,
+    },
 };
 use millpond_mongo::{
     command::{coll_mod, collection, create},
@@ -17,22 +20,33 @@ use millpond_runtime::Rt;
 /// Attempts of a `collMod` whose collection other commands keep changing.
 const ATTEMPTS_MAX: usize = 16;
 
+/// In a transaction too, the collection exists at once, as one does that an insert creates.
 pub(super) async fn create(call: &Call<'_>) -> Result {
-    let namespace = call.namespace()?;
+    let is_plain = ["viewOn", "timeseries"].iter().all(|it| !call.request.body().contains_key(it));
+    ensure!(
+        is_plain || call.caller.transaction.is_none(),
+        Code::OPERATION_NOT_SUPPORTED_IN_TRANSACTION,
+        "a transaction cannot create a view or a time series"
+    );
+    create_with_uuid(&call.outside_transaction(), call.documents().new_uuid()).await
+}
+
+pub(super) async fn create_with_uuid(call: &Call<'_>, uuid: [u8; 16]) -> Result {
+    let (namespace, namespaces) = (call.namespace()?, call.documents().namespaces());
     let options = create::create(call.request, call.rt().wall_ms())?;
     check_writable(&namespace)?;
-    // The readers of a view need no right on its inputs, so its author needs `Read` on all of them.
-    call.documents()
-        .namespaces()
-        .check_options(&namespace, &options, |all| call.authorize_reads(all))
-        .await?;
-    let created = call.documents().namespaces().create(&namespace, &options).await?;
+    // The readers of a view need no right on its inputs, so its author needs `Read` on all of them,
+    // unless it restores a view that it cannot read.
+    let is_blind = call.has_role("restore", ADMIN) && !call.may(Read, &namespace);
+    let authorize = |all: &[String]| if is_blind { Ok(()) } else { call.authorize_reads(all) };
+    namespaces.check_options(&namespace, &options, authorize).await?;
+    let created = namespaces.create_with(&namespace, uuid, &options).await?.collection;
     ensure!(
-        options_of(&created.collection) == options,
+        options_of(&created) == options,
         Code::NAMESPACE_EXISTS,
         "collection {namespace} already exists with other options"
     );
-    if created.is_new {
+    if created.uuid == uuid {
         create_default_index(call, &namespace, &options).await?;
     }
     Ok(Reply::default())

@@ -1,14 +1,15 @@
 //! Queries and their cursors.
 
 use super::{
+    buckets,
     call::{Call, Reply, Result, check_writable},
     explain::Consumer,
-    listings, operations,
+    listings, operations, oplog,
     options::create_default_index,
     origin::Origin,
-    profiler,
+    profiler, user_dumps,
 };
-use millpond_bson::{DocumentBuilder, Timestamp, ValueRef, doc};
+use millpond_bson::{Array, DocumentBuilder, Timestamp, ValueRef, doc};
 use millpond_metadata::{
     catalog::Namespace,
     security::acl::Operation::{Create, Delete, Read, Write},
@@ -33,6 +34,10 @@ pub(super) async fn find(call: &Call<'_>) -> Result {
     let (namespace, find) = (call.namespace()?, read::find(call.request)?);
     let cursor = find.cursor;
     refuse_in_transaction(call, cursor.is_tailable, "a tailable cursor")?;
+    if namespace.as_str() == oplog::OPLOG {
+        refuse_in_transaction(call, true, "the oplog")?;
+        return Box::pin(oplog::find(call, &namespace, find)).await;
+    }
     open(call, plan_find(call, &namespace, find).await?, cursor).await
 }
 
@@ -41,24 +46,38 @@ async fn open(call: &Call<'_>, query: Query, cursor: Cursor) -> Result {
 }
 
 async fn plan_find(call: &Call<'_>, namespace: &Namespace, find: Find) -> Result<Query> {
-    // An empty result would let mongodump write an empty dump of a time series.
-    if namespace.collection().starts_with("system.buckets.") {
-        return Err(
-            millpond_query::Error::unsupported("reading the buckets of a time series").into()
-        );
+    if is_internal(namespace) {
+        let stages = find.query.stages().collect();
+        if let Some(query) = Box::pin(plan_internal(call, namespace, stages)).await? {
+            return Ok(query);
+        }
     }
-    refuse_oplog(namespace)?;
     let options = read_options(call, find.options);
     call.documents().queries().find(namespace, &find.query, &options).await
 }
 
-/// An empty result would tell the reader of an oplog that nothing ever changes.
-fn refuse_oplog(namespace: &Namespace) -> Result<()> {
-    let feature = "reading the oplog (use a change stream, or consume the collection as a topic)";
-    match namespace.as_str() {
-        "local.oplog.rs" => Err(millpond_query::Error::unsupported(feature).into()),
-        _ => Ok(()),
-    }
+/// Whether a name may be that of a collection that MongoDB stores, and Millpond computes here.
+fn is_internal(namespace: &Namespace) -> bool {
+    namespace.collection().starts_with("system.") || namespace.as_str() == oplog::OPLOG
+}
+
+/// Plans an aggregation of such a collection. An empty result would let a tool dump nothing.
+async fn plan_internal(
+    call: &Call<'_>,
+    namespace: &Namespace,
+    stages: Array,
+) -> Result<Option<Query>> {
+    let queries = call.documents().queries();
+    let query = if namespace.as_str() == oplog::OPLOG {
+        return Err(
+            millpond_query::Error::unsupported("another read of the oplog than find").into()
+        );
+    } else if let Some(documents) = user_dumps::documents(call, namespace).await? {
+        Some(queries.aggregate_list(namespace.database(), stages.view(), documents.into()).await?)
+    } else {
+        buckets::plan(call, namespace, stages.view()).await?
+    };
+    Ok(query.map(|it| it.with_namespace(namespace)))
 }
 
 fn refuse_in_transaction(call: &Call<'_>, is_used: bool, feature: &str) -> Result<()> {
@@ -89,7 +108,13 @@ fn read_options(call: &Call<'_>, options: Options) -> ReadOptions {
 
 pub(super) async fn count(call: &Call<'_>) -> Result {
     let (namespace, find) = (call.namespace()?, read::count(call.request)?);
-    refuse_oplog(&namespace)?;
+    if is_internal(&namespace)
+        && let Some(query) =
+            Box::pin(plan_internal(call, &namespace, find.query.stages().collect())).await?
+    {
+        let count = call.documents().queries().for_each(query, async |_| Ok(())).await?;
+        return Ok(doc! {"n": reply::count(count)}.into());
+    }
     let options = read_options(call, find.options);
     let counted = call.documents().queries().count(&namespace, &find.query, &options).await?;
     call.returned.set(1);
@@ -138,11 +163,18 @@ async fn plan_aggregate(call: &Call<'_>, aggregate: Aggregate) -> Result<Query> 
     let (database, stages) = (call.database()?, aggregate.stages.view());
     let input = aggregate.collection.map(|name| Namespace::new(database, &name)).transpose()?;
     input.iter().try_for_each(|input| call.authorize(&[Read], input))?;
-    input.iter().try_for_each(refuse_oplog)?;
     let mut options = read_options(call, aggregate.options);
     options.explains |= aggregate.explain;
-    let mut query =
-        call.documents().queries().aggregate(database, input.as_ref(), stages, &options).await?;
+    let internal = match input.as_ref().filter(|it| is_internal(it)) {
+        Some(input) => Box::pin(plan_internal(call, input, aggregate.stages.clone())).await?,
+        None => None,
+    };
+    let mut query = match internal {
+        Some(query) => query,
+        None => {
+            call.documents().queries().aggregate(database, input.as_ref(), stages, &options).await?
+        }
+    };
     call.authorize_reads(&query.foreign_namespaces())?;
     ensure!(
         !call.common.is_strict || (!aggregate.explain && query.source().is_none_or(is_stable)),

@@ -19,11 +19,12 @@ use std::collections::BTreeSet;
 pub(super) async fn get_parameter(call: &Call<'_>) -> Result {
     use Settable::{AtRuntime, AtStartup, Never};
     let mechanisms = SaslMechanism::all(call.conn.transport_security.get());
-    let mechanisms = Vec::from_iter(mechanisms.map(SaslMechanism::name));
+    let mechanisms = Vec::from_iter(mechanisms.map(SaslMechanism::name).chain(["SCRAM-SHA-1"]));
     let (verbosity, config) = (logging::verbosity(), &call.frontend.core.config);
     let parameters = [
         ("acceptApiVersion2", value!(false), Never),
         ("allowDiskUseByDefault", value!(true), Never),
+        ("authSchemaVersion", value!(super::user_dumps::SCHEMA_VERSION), Never),
         ("authenticationMechanisms", Value::from(mechanisms), Never),
         ("enableTestCommands", value!(config.mongo.test_commands), AtStartup),
         (
@@ -40,26 +41,34 @@ pub(super) async fn get_parameter(call: &Call<'_>) -> Result {
         ("logLevel", value!(verbosity.level), AtRuntime),
         ("quiet", value!(verbosity.is_quiet), AtRuntime),
         ("requireApiVersion", value!(false), Never),
+        ("ttlMonitorSleepSecs", value!(expiry_period(call)), AtRuntime),
     ];
     Ok(parameter::get(call.request, &parameters)?.into())
 }
 
+fn expiry_period(call: &Call<'_>) -> i32 {
+    i32::try_from(*call.frontend.core.shared.expiry_period.borrow()).unwrap_or(i32::MAX)
+}
+
 pub(super) async fn set_parameter(call: &Call<'_>) -> Result {
     let settings = parameter::set(call.request)?;
-    let profiler = &call.frontend.core.shared.profiler;
-    let previous_limit = profiler.stats_rate_limit();
+    let shared = &call.frontend.core.shared;
+    let (previous_limit, previous_period) =
+        (shared.profiler.stats_rate_limit(), expiry_period(call));
     let previous = logging::change_verbosity(|verbosity| {
         for setting in &settings {
             match *setting {
                 Setting::LogLevel(level) => verbosity.level = level,
                 Setting::Quiet(is_quiet) => verbosity.is_quiet = is_quiet,
-                Setting::QueryStatsRateLimit(limit) => profiler.set_stats_rate_limit(limit),
+                Setting::QueryStatsRateLimit(limit) => shared.profiler.set_stats_rate_limit(limit),
+                Setting::ExpiryPeriod(seconds) => _ = shared.expiry_period.send_replace(seconds),
             }
         }
     });
     Ok(match settings.first() {
         Some(Setting::Quiet(_)) => doc! {"was": previous.is_quiet}.into(),
         Some(Setting::QueryStatsRateLimit(_)) => doc! {"was": previous_limit}.into(),
+        Some(Setting::ExpiryPeriod(_)) => doc! {"was": previous_period}.into(),
         _ => doc! {"was": previous.level}.into(),
     })
 }

@@ -11,7 +11,7 @@ use millpond_node::Core;
 use millpond_router::LinkCounts;
 use millpond_runtime::{NodeId, Rt};
 use millpond_telemetry::{
-    activity::{Class, Tally, Usage},
+    activity::{Class, Ended, Tally, Usage},
     metrics::CoreSnapshot,
 };
 use std::{collections::BTreeMap, rc::Rc};
@@ -24,18 +24,26 @@ struct Counts {
     statements: [u64; Class::ALL.len()],
     requests: u64,
     active: u64,
+    /// The active clients that insert, update or delete.
+    writers: u64,
     cursors: u64,
     sessions: u64,
+    ended: Ended,
 }
 
 async fn counts(core: Rc<Core>) -> Counts {
     let activity = &core.activity;
+    let classes =
+        Vec::from_iter(activity.clients().iter().filter_map(|it| Some(it.operation()?.class)));
+    let is_write = |it: &&Class| matches!(it, Class::Insert | Class::Update | Class::Delete);
     Counts {
         statements: Class::ALL.map(|class| activity.statements(class)),
         requests: activity.requests(),
-        active: activity.clients().iter().filter(|client| client.is_active()).count() as u64,
+        active: classes.len() as u64,
+        writers: classes.iter().filter(is_write).count() as u64,
         cursors: core.router.open_cursors() as u64,
         sessions: activity.sessions(core.rt.mono()).len() as u64,
+        ended: *activity.ended.borrow(),
     }
 }
 
@@ -67,7 +75,36 @@ pub(super) async fn server_status(call: &Call<'_>) -> Result {
         "localTime": Value::DateTime(call.rt().wall_ms()),
     });
     let collections: usize = core.catalog.borrow().databases().map(|(_, count)| count).sum();
+    let ended = |of: fn(&Ended) -> u64| total(&|it| of(&it.ended)) as i64;
+    let latency = |of: fn(&Ended) -> Tally| {
+        let (time_us, count) =
+            (total(&|it| of(&it.ended).time_us), total(&|it| of(&it.ended).count));
+        doc! {"latency": time_us as i64, "ops": count as i64}
+    };
+    // No command waits for a global lock, and a failed assertion ends the process.
     let sections = doc! {
+        "asserts": {"regular": 0, "warning": 0, "msg": 0, "user": ended(|it| it.failures), "rollovers": 0},
+        "extra_info": {"note": "fields vary by platform", "page_faults": host::page_faults(call).await?},
+        "globalLock": {
+            "totalTime": up_ms * 1000,
+            "currentQueue": {"total": 0, "readers": 0, "writers": 0},
+            "activeClients": {
+                "total": count(total(&|it| it.active)),
+                "readers": count(total(&|it| it.active - it.writers)),
+                "writers": count(total(&|it| it.writers)),
+            },
+        },
+        "opLatencies": {
+            "reads": latency(|it| it.reads),
+            "writes": latency(|it| it.writes),
+            "commands": latency(|it| it.commands),
+        },
+        "transactions": {
+            "currentOpen": core.router.open_transactions(0).len() as i64,
+            "totalStarted": ended(|it| it.starts),
+            "totalCommitted": ended(|it| it.commits),
+            "totalAborted": ended(|it| it.aborts),
+        },
         "catalogStats": {"collections": count(collections as u64)},
         "connections": {
             "current": count(open),

@@ -9,7 +9,7 @@ use super::{
     operations::{operation_name, shorten, target_of},
     origin::Origin,
 };
-use millpond_bson::{Document, Value, doc};
+use millpond_bson::{Document, DocumentBuilder, Value, doc};
 use millpond_mongo::{
     Trait,
     reply::{count, with_fields},
@@ -46,6 +46,7 @@ pub(super) fn begin(call: &Call<'_>, row: &Row, began: Nanos) -> Running {
 
 /// Records the end of a command that took this long.
 pub(super) fn finish(call: &Call<'_>, row: &Row, is_ok: bool, took_ns: Nanos) {
+    add_to_totals(call, row, is_ok, took_ns);
     let names_collection = matches!(row.right, Right::Collection(_)) || row.is_query();
     let target = target_of(call.request.body()).filter(|(database, collection)| {
         names_collection && database.len() + collection.len() < NAMESPACE_BYTES_MAX
@@ -96,6 +97,35 @@ pub(super) fn finish(call: &Call<'_>, row: &Row, is_ok: bool, took_ns: Nanos) {
     if is_counted {
         finished.count_shape();
     }
+}
+
+fn add_to_totals(call: &Call<'_>, row: &Row, is_ok: bool, took_ns: Nanos) {
+    let ended = &mut *call.frontend.core.activity.ended.borrow_mut();
+    *match row {
+        _ if row.is_query() => &mut ended.reads,
+        _ if row.has(Trait::Retryable) => &mut ended.writes,
+        _ => &mut ended.commands,
+    } += Tally { count: 1, time_us: took_ns / 1000 };
+    ended.failures += u64::from(!is_ok);
+    if let Some(place) = call.common.transaction {
+        ended.starts += u64::from(place.starts);
+        ended.commits += u64::from(is_ok && row.names[0] == "commitTransaction");
+        ended.aborts += u64::from(row.names[0] == "abortTransaction");
+    }
+}
+
+/// Returns what MongoDB's profiler records of an update or a delete: its statement, and its comment.
+fn statement_of(command: &Document) -> Option<Document> {
+    let statements = command.get("updates").or(command.get("deletes"))?.as_array()?;
+    let mut statement = DocumentBuilder::new();
+    for (name, value) in statements.get(0)?.as_document()? {
+        match value.as_str().filter(|_| name == "hint") {
+            Some(index) => statement.append(name, doc! {"$hint": index}),
+            None => statement.append(name, value),
+        };
+    }
+    statement.append_some("comment", command.get("comment"));
+    Some(statement.finish())
 }
 
 /// A command that has ended, and is recorded with its shape.
@@ -187,7 +217,9 @@ impl Finished<'_> {
                 let command = shorten(call.request.body());
                 doc! {"command": command, "originatingCommand": &origin.command}
             }
-            None => doc! {"command": &origin.command},
+            None => {
+                doc! {"command": statement_of(&origin.command).as_ref().unwrap_or(&origin.command)}
+            }
         };
         Entry {
             database: database.to_owned(),

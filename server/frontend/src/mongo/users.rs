@@ -1,14 +1,18 @@
 //! Users and roles. Changing any user takes `Alter` on the cluster, the right that also grants ACLs,
 //! so no command here gives a client more than it could already obtain.
+//!
+//! The role `userAdmin` of a database manages only users whose name in the catalog ends with that
+//! database, and whose roles are all on it. ACLs may give more rights to any other name.
 
 use super::call::{Call, Reply, Result};
-use millpond_bson::{Document, DocumentBuilder, Value, doc};
+use millpond_bson::{Document, DocumentBuilder, DocumentRef, StrRef, Value, ValueRef, doc};
 use millpond_metadata::{
     catalog::{Account, AccountChange, Catalog, Namespace, RoleChange, USER_DROPS_PER_CHANGE_MAX},
     security::{
         self, Credential, ITERATIONS_DEFAULT, Mechanism, PASSWORD_BYTES_MAX, USER_BYTES_MAX,
         acl::Operation,
-        role::{Grant, Role, Scope},
+        base64,
+        role::{Grant, Role, Scope, USER_ADMIN},
     },
 };
 use millpond_mongo::{
@@ -26,13 +30,13 @@ use std::{collections::BTreeSet, num::NonZeroU32, rc::Rc};
 
 /// The database of the users that log in with a certificate.
 const EXTERNAL: &str = "$external";
-const USER_EXISTS: Code = Code(51003);
+pub(super) const USER_EXISTS: Code = Code(51003);
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(ITERATIONS_DEFAULT).expect("it is positive");
 
 pub(super) async fn create(call: &Call<'_>) -> Result {
     let (database, user) = (database(call)?, user::user(call.request)?);
     let roles = user.roles.as_deref().ok_or_else(|| Error::bad_value("'roles' is required"))?;
-    let has_login = user.password.is_some() || database == EXTERNAL;
+    let has_login = user.password.is_some() || user.credentials.is_some() || database == EXTERNAL;
     ensure!(has_login, Code::BAD_VALUE, "'pwd' is required outside {EXTERNAL}");
     let account = Account {
         id: Some(uuid::Builder::from_random_bytes(security::random()).into_uuid().into_bytes()),
@@ -40,28 +44,54 @@ pub(super) async fn create(call: &Call<'_>) -> Result {
         roles: grants(database, roles)?,
         custom_data: user.custom_data.map(|data| data.as_bytes().into()).unwrap_or_default(),
     };
-    let name = checked_name(user.name)?;
-    if let Some(existing) = database_of(call, name).await? {
-        let message = format!("User \"{name}@{existing}\" already exists");
-        return Err(Error::new(USER_EXISTS, message).into());
-    }
+    let (name, qualified) = (checked_name(user.name)?, Account::qualified(user.name, database));
+    authorize(call, &qualified, &account.roles)?;
+    let find = |it: &Catalog| (it.user_in(database, name).is_some(), it.account(name).is_some());
+    let (exists, is_taken) = call.documents().metadata().read_catalog(find).await?;
+    ensure!(!exists, USER_EXISTS, "User \"{qualified}\" already exists");
+    // A certificate cannot log in under another name.
+    ensure!(!is_taken || database != EXTERNAL, USER_EXISTS, "another database has the user {name}");
+    let is_plain = !is_taken && account.name_of(name) == name && manages_all(call);
+    let name = if is_plain { name.into() } else { qualified };
     let credentials = credentials(call, &user).await?;
-    commit(call, AccountChange::Create { name: name.into(), account, credentials }).await
+    commit(call, AccountChange::Create { name, account, credentials }).await
 }
 
 pub(super) async fn update(call: &Call<'_>) -> Result {
     let user = user::user(call.request)?;
-    let has_change = user.password.is_some() || user.roles.is_some() || user.custom_data.is_some();
+    let has_login = user.password.is_some() || user.credentials.is_some();
+    let has_change = has_login || user.roles.is_some() || user.custom_data.is_some();
     ensure!(has_change, Code::BAD_VALUE, "give at least one of 'pwd', 'roles' and 'customData'");
-    let name = existing_subject(call).await?;
-    let roles = user.roles.as_deref().map(|roles| grants(call.common.database, roles));
+    let roles =
+        user.roles.as_deref().map(|roles| grants(call.common.database, roles)).transpose()?;
     let change = AccountChange::Update {
-        name,
-        roles: roles.transpose()?.map(RoleChange::Replace),
+        name: existing_subject(call, roles.as_ref().unwrap_or(&BTreeSet::new())).await?,
+        roles: roles.map(RoleChange::Replace),
         credentials: credentials(call, &user).await?,
         custom_data: user.custom_data.map(|data| data.as_bytes().into()),
     };
     commit(call, change).await
+}
+
+fn manages_all(call: &Call<'_>) -> bool {
+    call.authorize_cluster(Operation::Alter).is_ok()
+}
+
+/// Whether the client has the role `userAdmin` on the command's database.
+fn manages_database(call: &Call<'_>) -> bool {
+    call.common.database != EXTERNAL && call.has_role(USER_ADMIN, call.common.database)
+}
+
+/// Fails unless the client may manage the user with this name in the catalog and these roles.
+fn authorize(call: &Call<'_>, stored: &str, roles: &BTreeSet<Grant>) -> Result<()> {
+    let database = call.common.database;
+    let is_within = stored.ends_with(&Account::qualified("", database))
+        && roles.iter().all(|it| it.database == database);
+    if is_within && manages_database(call) {
+        Ok(())
+    } else {
+        call.authorize_cluster(Operation::Alter)
+    }
 }
 
 pub(super) async fn grant(call: &Call<'_>) -> Result {
@@ -73,15 +103,15 @@ pub(super) async fn revoke(call: &Call<'_>) -> Result {
 }
 
 async fn change_roles(call: &Call<'_>, how: fn(BTreeSet<Grant>) -> RoleChange) -> Result {
-    let roles = Some(how(grants(call.common.database, &user::roles(call.request)?)?));
-    let name = existing_subject(call).await?;
+    let roles = grants(call.common.database, &user::roles(call.request)?)?;
+    let (name, roles) = (existing_subject(call, &roles).await?, Some(how(roles)));
     commit(call, AccountChange::Update { name, credentials: Vec::new(), roles, custom_data: None })
         .await
 }
 
 pub(super) async fn drop(call: &Call<'_>) -> Result {
     diagnostic::no_arguments(call.request)?;
-    commit(call, AccountChange::Drop(vec![existing_subject(call).await?])).await
+    commit(call, AccountChange::Drop(vec![existing_subject(call, &BTreeSet::new()).await?])).await
 }
 
 pub(super) async fn drop_all(call: &Call<'_>) -> Result {
@@ -99,7 +129,7 @@ pub(super) async fn refresh(call: &Call<'_>) -> Result {
     call.documents().metadata().read_catalog(|_| Reply::default()).await
 }
 
-async fn commit(call: &Call<'_>, change: AccountChange) -> Result {
+pub(super) async fn commit(call: &Call<'_>, change: AccountChange) -> Result {
     call.documents().metadata().change_accounts(&change).await?;
     let (command, by) = (call.request.name(), &*call.caller.user);
     tracing::info!(command, user = call.request.value().as_str(), by, "users changed");
@@ -117,19 +147,22 @@ fn checked_name(name: &str) -> Result<&str> {
     Ok(name)
 }
 
-async fn database_of(call: &Call<'_>, user: &str) -> Result<Option<String>> {
-    call.documents().metadata().read_catalog(|it| Some(it.account(user)?.database.clone())).await
-}
-
-/// Returns the user that the command names, which must exist in the command's database.
-async fn existing_subject(call: &Call<'_>) -> Result<String> {
+/// Returns the name in the catalog of the user that the command names. That must exist in the
+/// command's database, and the client must be allowed to manage it with these further roles.
+async fn existing_subject(call: &Call<'_>, roles: &BTreeSet<Grant>) -> Result<String> {
     let (database, name) = (database(call)?, checked_name(user::subject(call.request)?)?);
-    let exists = database_of(call, name).await?.is_some_and(|it| it == database);
-    ensure!(exists, Code::USER_NOT_FOUND, "User \"{name}@{database}\" not found");
-    Ok(name.into())
+    authorize(call, &Account::qualified(name, database), roles)?;
+    let find = |it: &Catalog| {
+        it.user_in(database, name).and_then(|name| Some((it.account(&name)?.roles.clone(), name)))
+    };
+    let Some((roles, stored)) = call.documents().metadata().read_catalog(find).await? else {
+        let message = format!("User \"{name}@{database}\" not found");
+        return Err(Error::new(Code::USER_NOT_FOUND, message).into());
+    };
+    authorize(call, &stored, &roles).map(|()| stored)
 }
 
-fn names_of(catalog: &Catalog, database: Option<&str>) -> Vec<String> {
+pub(super) fn names_of(catalog: &Catalog, database: Option<&str>) -> Vec<String> {
     catalog.users_of(database).into_iter().map(str::to_owned).collect()
 }
 
@@ -138,9 +171,6 @@ fn grants(default_database: &str, roles: &[Name<'_>]) -> Result<BTreeSet<Grant>>
         let database = database.unwrap_or(default_database);
         Namespace::check_database(database)?;
         let grant = Grant { database: database.into(), role: checked_name(name)?.into() };
-        if grant.definition().is_none() && *name == "userAdmin" {
-            return Err(Error::unsupported("userAdmin on another database than admin").into());
-        }
         let is_known = grant.definition().is_some();
         let advice = "roles such as root exist only in the database admin";
         ensure!(is_known, Code::ROLE_NOT_FOUND, "Could not find role: {name}@{database}; {advice}");
@@ -151,40 +181,70 @@ fn grants(default_database: &str, roles: &[Name<'_>]) -> Result<BTreeSet<Grant>>
 
 /// Derives the keys of the password, if there is one, for the clients of all protocols.
 async fn credentials(call: &Call<'_>, user: &User<'_>) -> Result<Vec<(Mechanism, Credential)>> {
-    let Some(password) = user.password else { return Ok(Vec::new()) };
     let is_external = call.common.database == EXTERNAL;
+    let Some(password) = user.password else {
+        return user
+            .credentials
+            .filter(|_| !is_external)
+            .map_or(Ok(Vec::new()), stored_credentials);
+    };
     ensure!(!is_external, Code::BAD_VALUE, "a user of {EXTERNAL} has no password");
     let fits = password.len() <= PASSWORD_BYTES_MAX;
     ensure!(fits, Code::BAD_VALUE, "a password has at most {PASSWORD_BYTES_MAX} bytes");
-    let (password, is_sha256_only) = (password.as_bytes().to_vec(), user.is_sha256_only);
+    let normalized = security::normalize_password(password.as_bytes());
+    let mut all = vec![
+        (Mechanism::ScramSha256, normalized.unwrap_or_else(|| password.into())),
+        (Mechanism::ScramSha512, password.into()),
+        (Mechanism::ScramSha1, user::legacy_digest(user.name, password).into_bytes()),
+    ];
+    all.retain(|(it, _)| user.mechanisms.as_ref().is_none_or(|all| all.contains(&it.name())));
     let derive = move || {
-        let normalized = security::normalize_password(&password);
-        let sha256 = (Mechanism::ScramSha256, normalized.as_ref().unwrap_or(&password));
-        let sha512 = (!is_sha256_only).then_some((Mechanism::ScramSha512, &password));
-        let all = [sha256].into_iter().chain(sha512);
-        all.map(|(it, password)| (it, Credential::of_password(it, password, ITERATIONS))).collect()
+        all.into_iter()
+            .map(|(it, password)| (it, Credential::of_password(it, &password, ITERATIONS)))
+            .collect()
     };
     let derived = call.rt().offload("derive the keys of a password", derive).await;
     Ok(derived.map_err(|error| Error::new(Code::INTERNAL_ERROR, error.to_string()))?)
 }
 
+/// Reads the field `credentials` of a document of `admin.system.users`.
+fn stored_credentials(all: DocumentRef<'_>) -> Result<Vec<(Mechanism, Credential)>> {
+    let read = |(name, keys): (StrRef<'_>, ValueRef<'_>)| {
+        let keys = keys.as_document()?;
+        let bytes = |field| base64::decode(keys.get(field)?.as_str()?);
+        let credential = Credential {
+            salt: bytes("salt")?,
+            iterations: keys.get("iterationCount")?.as_i64()?.try_into().ok()?,
+            stored_key: bytes("storedKey")?,
+            server_key: bytes("serverKey")?,
+        };
+        Some((Mechanism::of_name(&name.to_str_lossy())?, credential))
+    };
+    let all = all.iter().map(read).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty());
+    Ok(all.ok_or_else(|| Error::bad_value("'credentials' must have the keys of SCRAM"))?)
+}
+
 pub(super) async fn users_info(call: &Call<'_>) -> Result {
     let (database, info) = (database(call)?, user::users_info(call.request)?);
-    let own = call.conn.user();
-    let is_own = |it: &Name<'_>| own.as_deref() == Some(it.name);
-    if !matches!(&info.selection, Selection::Named(names) if names.iter().all(is_own)) {
-        call.authorize_cluster(Operation::Describe)?;
+    let stored = |catalog: &Catalog, it: &Name<'_>| {
+        catalog.user_in(it.database.unwrap_or(database), it.name)
+    };
+    let is_visible = |it: &Name<'_>| {
+        let own = call
+            .conn
+            .user()
+            .filter(|own| stored(&call.frontend.core.catalog.borrow(), it).as_ref() == Some(own));
+        own.is_some() || manages_database(call) && it.database.is_none_or(|it| it == database)
+    };
+    match &info.selection {
+        Selection::Named(names) if names.iter().all(is_visible) => {}
+        Selection::Database if manages_database(call) => {}
+        _ => call.authorize_cluster(Operation::Describe)?,
     }
     let select = |catalog: &Catalog| match &info.selection {
         Selection::All => names_of(catalog, None),
         Selection::Database => names_of(catalog, Some(database)),
-        Selection::Named(names) => {
-            let exists = |it: &&Name<'_>| {
-                let database = it.database.unwrap_or(database);
-                catalog.account(it.name).is_some_and(|account| account.database == database)
-            };
-            names.iter().filter(exists).map(|it| it.name.to_owned()).collect()
-        }
+        Selection::Named(names) => names.iter().filter_map(|it| stored(catalog, it)).collect(),
     };
     let names = call.documents().metadata().read_catalog(select).await?;
     let bytes = names.iter().map(|name| size_of::<String>() + name.len()).sum();
@@ -201,9 +261,9 @@ pub(super) async fn users_info(call: &Call<'_>) -> Result {
 
 /// The optional parts of a user's description.
 #[derive(Clone, Copy)]
-struct Shown {
-    privileges: bool,
-    custom_data: bool,
+pub(super) struct Shown {
+    pub(super) privileges: bool,
+    pub(super) custom_data: bool,
 }
 
 impl From<&user::UsersInfo<'_>> for Shown {
@@ -212,10 +272,10 @@ impl From<&user::UsersInfo<'_>> for Shown {
     }
 }
 
-fn describe_user(catalog: &Catalog, name: &str, shows: Shown) -> Option<Document> {
+pub(super) fn describe_user(catalog: &Catalog, name: &str, shows: Shown) -> Option<Document> {
     let account = catalog.account(name)?;
     let mechanisms = catalog.user(name).into_iter().flat_map(|it| it.keys()).map(|it| it.name());
-    let mut user = DocumentBuilder::new();
+    let (mut user, name) = (DocumentBuilder::new(), account.name_of(name));
     user.append("_id", format!("{}.{name}", account.database));
     user.append_some("userId", account.id.map(Value::uuid));
     user.append("user", name).append("db", &account.database);
@@ -242,7 +302,10 @@ pub(super) async fn roles_info(call: &Call<'_>) -> Result {
     let names = match info.selection {
         Selection::Named(names) => names,
         _ if !info.shows_builtin => Vec::new(),
-        _ => Role::ALL.iter().map(|role| Name { name: role.name, database: None }).collect(),
+        _ => {
+            let all = BTreeSet::from_iter(Role::ALL.iter().map(|role| role.name));
+            all.into_iter().map(|name| Name { name, database: None }).collect()
+        }
     };
     let describe = |name: &Name<'_>| {
         let grant = grants(database, &[*name]).ok()?.pop_first()?;
@@ -264,7 +327,7 @@ pub(super) async fn connection_status(call: &Call<'_>) -> Result {
     let shows_privileges = diagnostic::connection_status(call.request)?;
     let (name, catalog) = (call.conn.user(), call.frontend.core.catalog.borrow());
     let account = name.as_deref().and_then(|name| catalog.account(name)).unwrap_or_default();
-    let user = name.map(|name| doc! {"user": name, "db": &account.database});
+    let user = name.map(|name| doc! {"user": account.name_of(&name), "db": &account.database});
     let mut reply = DocumentBuilder::new();
     reply.document("authInfo", |info| {
         info.array("authenticatedUsers", |users| users.extend(user));

@@ -1,8 +1,9 @@
 //! `insert`, `update`, `delete`, `findAndModify` and `bulkWrite`.
 
 use super::{
+    buckets,
     call::{self, Call, Reply, Result, compute},
-    transactions,
+    transactions, user_dumps,
 };
 use millpond_bson::{Document, doc};
 use millpond_metadata::{
@@ -34,19 +35,28 @@ fn is_topic(namespace: &Namespace) -> bool {
 }
 
 pub(super) async fn insert(call: &Call<'_>) -> Result {
-    batch(call, Kind::Insert, call.parse(write::insert).await?).await
+    let (namespace, writes) = (call.namespace()?, call.parse(write::insert).await?);
+    if namespace.as_str() == user_dumps::VERSION {
+        return Ok(doc! {"n": writes.operations.len() as i32}.into());
+    } else if let Some(series) = buckets::series_of(&namespace) {
+        return Box::pin(buckets::insert(call, &series, writes)).await;
+    }
+    batch(call, Kind::Insert, namespace, writes).await
 }
 
 pub(super) async fn update(call: &Call<'_>) -> Result {
-    batch(call, Kind::Update, call.parse(write::update).await?).await
+    batch(call, Kind::Update, call.namespace()?, call.parse(write::update).await?).await
 }
 
 pub(super) async fn delete(call: &Call<'_>) -> Result {
-    batch(call, Kind::Delete, call.parse(write::delete).await?).await
+    let (namespace, writes) = (call.namespace()?, call.parse(write::delete).await?);
+    if namespace.collection() == "system.users" && call.caller.transaction.is_none() {
+        return Box::pin(user_dumps::delete(call, &namespace, writes)).await;
+    }
+    batch(call, Kind::Delete, namespace, writes).await
 }
 
-async fn batch(call: &Call<'_>, kind: Kind, writes: Writes) -> Result {
-    let namespace = call.namespace()?;
+async fn batch(call: &Call<'_>, kind: Kind, namespace: Namespace, writes: Writes) -> Result {
     check_writable(&namespace)?;
     let Written { outcomes, time, permit } = execute(call, &[namespace], writes, None).await?;
     let bytes = outcomes.len() * RESULT_BYTES;

@@ -22,7 +22,9 @@ use millpond_runtime::{Nanos, Rt};
 use millpond_wire::{
     VERSION,
     frame::{Flags, Frame, FrameError, HEAD_BYTES, encode},
-    messages::{Acks, Code, Failure, Hello, Kind, Login, LoginReply, Pong, Produce, Welcome},
+    messages::{
+        Acks, Code, Failure, Hello, Import, Kind, Login, LoginReply, Pong, Produce, Welcome,
+    },
 };
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use std::rc::Rc;
@@ -152,6 +154,7 @@ pub(crate) async fn dispatch(
             fail(frontend, conn, &frame, now, &NodeError::CatchingUp.into());
         }
         Kind::Produce => produce(frontend, conn, frame, now, buffer_bytes).await,
+        Kind::Import => Box::pin(import(frontend, conn, frame, now)).await,
         Kind::Command => conn.push_command(command(frame), now).await,
         Kind::Ping => {
             let reply = encode(
@@ -287,7 +290,7 @@ async fn log_in(frontend: &Frontend, conn: &Conn, frame: &Frame, now: Nanos) -> 
         );
         return refuse(frame, &failure);
     }
-    match login::advance(frontend, conn, &message).await {
+    match login::advance(frontend, conn, None, &message).await {
         Ok(response) => {
             let reply = encode(
                 Kind::Login,
@@ -411,10 +414,29 @@ async fn produce(
     if acks != Acks::None {
         let outcomes = one.map_or(Outcomes::Many(outcomes), Outcomes::One);
         conn.push(PendingResponse::Produced {
-            context: ProduceContext::Native { correlation, throttle_ms },
+            context: ProduceContext::Native { kind: Kind::Produce, correlation, throttle_ms },
             began: now,
             outcomes,
             permit,
         });
     }
+}
+
+/// Executes an import. The connection reads no further request until its batches are appended.
+async fn import(frontend: &Rc<Frontend>, conn: &Conn, mut frame: Frame, now: Nanos) {
+    let request: Import = match frame.message() {
+        Ok(request) => request,
+        Err(error) => return fail(frontend, conn, &frame, now, &bad_request(error.to_string())),
+    };
+    if let Err(failure) = permissions::check_produce(frontend, conn, [&*request.topic].into_iter())
+    {
+        return fail(frontend, conn, &frame, now, &failure);
+    }
+    let batches = std::mem::take(&mut frame.payload);
+    let throttle_ms = frontend.charge(conn, now, Direction::Produce, batches.len() as u64);
+    let outcomes =
+        Outcomes::One(millpond_node::import::import(&frontend.core, request, batches).await);
+    let context =
+        ProduceContext::Native { kind: Kind::Import, correlation: frame.correlation, throttle_ms };
+    conn.push(PendingResponse::Produced { context, began: now, outcomes, permit: None });
 }

@@ -71,14 +71,15 @@ pub(super) fn check(
     };
     let cluster = |operation| needs(operation, Cluster, CLUSTER);
     match kind {
-        // The first two filter or flag unauthorized entries. Produce is checked by `check_produce`.
+        // The first two filter or flag unauthorized entries. `check_produce` checks the last two.
         Kind::Metadata
         | Kind::ListGroups
         | Kind::Hello
         | Kind::Login
         | Kind::Ping
         | Kind::Unknown
-        | Kind::Produce => Ok(()),
+        | Kind::Produce
+        | Kind::Import => Ok(()),
         // Each command on documents checks its own rights.
         Kind::Command => Ok(()),
         Kind::CreateTopic => {

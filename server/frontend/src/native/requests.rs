@@ -341,7 +341,13 @@ async fn execute_locally(
             redacted(frontend, conn, kind, core.describe_group(decode(kind, meta)?).await)
         }
         Kind::DeleteGroup => reply(kind, core.delete_group(decode(kind, meta)?).await),
-        Kind::Unknown | Kind::Hello | Kind::Login | Kind::Produce | Kind::Ping | Kind::Command => {
+        Kind::Unknown
+        | Kind::Hello
+        | Kind::Login
+        | Kind::Produce
+        | Kind::Import
+        | Kind::Ping
+        | Kind::Command => {
             return Err(Failure::new(
                 Code::Internal,
                 format!("a {kind:?} request was deferred"),
@@ -367,7 +373,11 @@ fn users(frontend: &Rc<Frontend>) -> ListUsersReply {
     };
     let users = catalog.users().map(|(name, kept)| UserInfo {
         name: name.to_owned(),
-        credentials: kept.iter().map(credential).collect(),
+        credentials: kept
+            .iter()
+            .filter(|it| Mechanism::ALL.contains(it.0))
+            .map(credential)
+            .collect(),
     });
     ListUsersReply { users: users.collect() }
 }

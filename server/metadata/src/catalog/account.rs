@@ -13,7 +13,7 @@ pub struct Account {
     /// A random UUID, which makes a repeated creation idempotent. `None` for a user that another
     /// protocol has created.
     pub id: Option<[u8; 16]>,
-    /// The database in which the user is listed. Names are unique across all databases.
+    /// The database in which the user is listed. See [`Account::qualified`].
     pub database: String,
     /// The roles.
     pub roles: BTreeSet<Grant>,
@@ -25,6 +25,28 @@ pub struct Account {
 impl Default for Account {
     fn default() -> Self {
         Self { id: None, database: ADMIN.into(), roles: BTreeSet::new(), custom_data: Vec::new() }
+    }
+}
+
+impl Account {
+    /// Returns the name in the catalog of a user whose plain name is taken: `NAME@DATABASE`. ACLs and
+    /// the other protocols know the user by it.
+    #[must_use]
+    pub fn qualified(name: &str, database: &str) -> String {
+        format!("{name}@{database}")
+    }
+
+    /// Returns the name that the user, stored as `stored`, has within its database.
+    #[must_use]
+    pub fn name_of<'a>(&self, stored: &'a str) -> &'a str {
+        let name = stored.strip_suffix(&self.database).and_then(|it| it.strip_suffix('@'));
+        name.filter(|_| self.id.is_some()).unwrap_or(stored)
+    }
+
+    /// Whether the user has this role on this database.
+    #[must_use]
+    pub fn has_role(&self, role: &str, database: &str) -> bool {
+        self.roles.iter().any(|it| it.role == role && it.database == database)
     }
 }
 

@@ -1,13 +1,13 @@
 //! Users as MongoDB's commands manage them, and the decisions that follow from their roles.
 
 use super::{
-    Account, AccountChange, Catalog, CatalogError, Namespace, Plan, RoleChange, names,
-    namespace::topic_prefix, records,
+    Account, AccountChange, Catalog, CatalogError, ClusterVersion, Namespace, Plan, RoleChange,
+    names, namespace::topic_prefix, records,
 };
 use crate::security::{
     Credential, Mechanism,
     acl::{Operation, Permission, ResourceType},
-    role::{Grant, Role, Scope},
+    role::{ADMIN, Grant, Role, Scope, USER_ADMIN},
 };
 use millpond_wire::messages::{AlterUser, UserCredential};
 use std::{borrow::Cow, collections::BTreeSet};
@@ -27,6 +27,16 @@ impl Catalog {
     pub fn account(&self, user: &str) -> Option<Cow<'_, Account>> {
         let implicit = || self.user(user).map(|_| Cow::Owned(Account::default()));
         self.accounts.get(user).map(Cow::Borrowed).or_else(implicit)
+    }
+
+    /// Returns the name in the catalog of the user `name` of a database, if that exists.
+    #[must_use]
+    pub fn user_in(&self, database: &str, name: &str) -> Option<String> {
+        let is_it = |stored: &String| {
+            self.account(stored)
+                .is_some_and(|it| it.database == database && it.name_of(stored) == name)
+        };
+        [Account::qualified(name, database), name.to_owned()].into_iter().find(is_it)
     }
 
     /// Returns the names of the users of one database, or of all, in order.
@@ -143,16 +153,32 @@ impl Catalog {
         if count >= ACCOUNTS_MAX && !self.accounts.contains_key(name) {
             return Err(CatalogError::Full { what: "users with roles", count, max: ACCOUNTS_MAX });
         }
+        let is_later = |it: &Grant| {
+            it.role == "clusterManager" || it.role == USER_ADMIN && it.database != ADMIN
+        };
+        let is_finalized = self.version >= ClusterVersion::MIGRATIONS;
+        if !is_finalized && account.roles.iter().any(is_later) {
+            return Err(bad(
+                name,
+                "one of its roles needs `millpond cluster upgrade finalize` first",
+            ));
+        }
         // The old password must not remain valid for another mechanism.
         let is_stale = |old: &Mechanism| {
             !credentials.is_empty() && credentials.iter().all(|(new, _)| new != old)
         };
+        let (legacy, common): (Vec<_>, Vec<_>) =
+            credentials.iter().cloned().partition(|(it, _)| *it == Mechanism::ScramSha1);
         let mut plan = self.plan_user(&AlterUser {
             name: name.into(),
-            keep: credentials.iter().cloned().map(user_credential).collect(),
+            keep: common.into_iter().map(user_credential).collect(),
             forget: Mechanism::ALL.into_iter().filter(is_stale).map(number).collect(),
             again: true,
         })?;
+        for (mechanism, credential) in legacy.iter().filter(|_| is_finalized) {
+            credential.validation_error(*mechanism).map_or(Ok(()), |why| Err(bad(name, why)))?;
+            plan.records.push(records::user(name, *mechanism, Some(credential)));
+        }
         plan.records.push(records::account(name, Some(account)));
         Ok(plan)
     }

@@ -487,6 +487,9 @@ impl Catalog {
             return Err(CatalogError::Outdated { name: request.name.clone() });
         }
         let settings = TopicSettings::new(pairs(&request.settings))?;
+        if self.is_too_new(&settings) {
+            return Err(bad_import("it needs `millpond cluster upgrade finalize` first"));
+        }
         let replicas = self.check_new(request)?;
         check_insync(&settings, replicas.replication())?;
         let topic = Topic {
@@ -505,6 +508,12 @@ impl Catalog {
         Ok(plan)
     }
 
+    /// Whether the nodes of an earlier release could not read these settings.
+    fn is_too_new(&self, settings: &TopicSettings) -> bool {
+        self.version < ClusterVersion::MIGRATIONS
+            && settings.overrides().any(|(name, _)| name == "import.only")
+    }
+
     /// Plans a change of a topic's settings, partition count or replicas. Any request, even an
     /// empty one, makes a provisional topic permanent.
     pub fn plan_alter(&self, request: &AlterTopic, log_dirs: u16) -> Result<Plan, CatalogError> {
@@ -513,7 +522,11 @@ impl Catalog {
             return Err(CatalogError::Outdated { name: topic.name });
         }
         topic.provisional = false;
+        let was_import_only = topic.settings.is_import_only;
         topic.settings = topic.settings.with(pairs(&request.settings))?;
+        if topic.settings.is_import_only && !was_import_only || self.is_too_new(&topic.settings) {
+            return Err(bad_import("only a new topic can have it"));
+        }
         let have = topic.public_partitions().len() as u32;
         let mut ids = self.ids;
         let (mut added, moved): (Vec<_>, Vec<_>) =
@@ -976,6 +989,10 @@ fn internal_settings() -> TopicSettings {
         ("segment.bytes", "16777216"),
     ])
     .expect("constants, within their bounds")
+}
+
+fn bad_import(why: &str) -> CatalogError {
+    CatalogError::BadSetting { name: "import.only".into(), value: "true".into(), why: why.into() }
 }
 
 fn pairs(settings: &[Setting]) -> impl Iterator<Item = (&str, &str)> {

@@ -147,6 +147,13 @@ pub const SPECS: &[Spec] = &[
         help: "accepted for Kafka compatibility: replicas are not throttled by topic",
     },
     Spec {
+        name: "import.only",
+        values: Values::Word(&["false", "true"]),
+        default: "false",
+        help: "whether the topic refuses producers, because `millpond migrate kafka` fills it; \
+               only a new topic can have it",
+    },
+    Spec {
         name: "index.interval.bytes",
         values: Values::Int { min: 0, max: i64::MAX },
         default: "4096",

@@ -57,6 +57,8 @@ pub struct TopicSettings {
     /// `min.insync.replicas`. Writes with `acks=all` always reach a majority; the catalog checks
     /// that this is sufficient.
     pub insync_min: usize,
+    /// Whether records arrive only by imports, with the offsets that they have in another log.
+    pub is_import_only: bool,
     /// The settings that only collections have; `None` for a plain topic.
     pub documents: Option<DocumentSettings>,
 }
@@ -224,6 +226,7 @@ impl TopicSettings {
             timestamp_before_max_ms: number("message.timestamp.before.max.ms") as i64,
             timestamp_after_max_ms: number("message.timestamp.after.max.ms") as i64,
             insync_min: number("min.insync.replicas") as usize,
+            is_import_only: text("import.only") == "true",
             documents: (kind == Kind::Collection).then(|| DocumentSettings {
                 format: match text("documents.format").as_str() {
                     "debezium" => DocumentFormat::Debezium,

@@ -85,6 +85,11 @@ impl Catalog {
             more += usize::from(self.credential(name, mechanism).is_none());
             records.push(records::user(name, mechanism, Some(&credential)));
         }
+        // No other protocol can set this one, so it would keep the old password valid.
+        if !named.is_empty() && self.credential(name, Mechanism::ScramSha1).is_some() {
+            named.insert(Mechanism::ScramSha1);
+            records.push(records::user(name, Mechanism::ScramSha1, None));
+        }
         let loses_all = existing.is_some_and(|kept| kept.keys().all(|it| named.contains(it)));
         if loses_all && request.keep.is_empty() && self.accounts.contains_key(name) {
             // A later user of this name must not inherit the roles.

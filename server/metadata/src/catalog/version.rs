@@ -29,6 +29,8 @@ impl ClusterVersion {
     pub const HANDOVERS: Self = Self(3);
     /// Shards have `2d` and `2dsphere` indexes.
     pub const GEOSPATIAL: Self = Self(3);
+    /// Topics take imports, users have SCRAM-SHA-1 and further roles, and text indexes can be unique.
+    pub const MIGRATIONS: Self = Self(3);
 }
 
 impl fmt::Display for ClusterVersion {

@@ -2,12 +2,13 @@
 
 use ::base64::{Engine, prelude::BASE64_STANDARD};
 
-pub(super) fn encode(bytes: &[u8]) -> String {
+/// Encodes bytes, with padding.
+pub fn encode(bytes: &[u8]) -> String {
     BASE64_STANDARD.encode(bytes)
 }
 
 /// Returns `None` if `text` is not canonical Base64.
-pub(super) fn decode(text: &str) -> Option<Vec<u8>> {
+pub fn decode(text: &str) -> Option<Vec<u8>> {
     BASE64_STANDARD.decode(text).ok()
 }
 

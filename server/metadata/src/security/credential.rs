@@ -39,6 +39,8 @@ pub enum Mechanism {
     ScramSha256,
     /// SCRAM with SHA-512.
     ScramSha512,
+    /// RFC 5802, of a password that MongoDB's drivers have digested. Only they can use it.
+    ScramSha1,
 }
 
 /// Returns the form of a password that MongoDB's drivers use (SASLprep, RFC 4013), if it differs.
@@ -49,7 +51,7 @@ pub fn normalize_password(password: &[u8]) -> Option<Vec<u8>> {
 }
 
 impl Mechanism {
-    /// All mechanisms, in order of preference.
+    /// The mechanisms of all protocols, in order of preference.
     pub const ALL: [Self; 2] = [Self::ScramSha512, Self::ScramSha256];
 
     /// Returns the SASL mechanism name.
@@ -58,21 +60,23 @@ impl Mechanism {
         match self {
             Self::ScramSha256 => "SCRAM-SHA-256",
             Self::ScramSha512 => "SCRAM-SHA-512",
+            Self::ScramSha1 => "SCRAM-SHA-1",
         }
     }
 
     /// Returns the mechanism with this SASL name.
     #[must_use]
     pub fn of_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|mechanism| mechanism.name() == name)
+        Self::ALL.into_iter().chain([Self::ScramSha1]).find(|mechanism| mechanism.name() == name)
     }
 
-    /// Returns the code used in the Kafka protocol.
+    /// Returns the code used in the Kafka protocol, in which SCRAM-SHA-1 is unknown.
     #[must_use]
     pub fn number(self) -> i8 {
         match self {
             Self::ScramSha256 => 1,
             Self::ScramSha512 => 2,
+            Self::ScramSha1 => 0,
         }
     }
 
@@ -92,6 +96,7 @@ impl Mechanism {
         match self {
             Self::ScramSha256 => &digest::SHA256,
             Self::ScramSha512 => &digest::SHA512,
+            Self::ScramSha1 => &digest::SHA1_FOR_LEGACY_USE_ONLY,
         }
     }
 
@@ -99,6 +104,7 @@ impl Mechanism {
         let algorithm = match self {
             Self::ScramSha256 => hmac::HMAC_SHA256,
             Self::ScramSha512 => hmac::HMAC_SHA512,
+            Self::ScramSha1 => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
         };
         hmac::sign(&hmac::Key::new(algorithm, key), message)
     }
@@ -107,6 +113,7 @@ impl Mechanism {
         match self {
             Self::ScramSha256 => pbkdf2::PBKDF2_HMAC_SHA256,
             Self::ScramSha512 => pbkdf2::PBKDF2_HMAC_SHA512,
+            Self::ScramSha1 => pbkdf2::PBKDF2_HMAC_SHA1,
         }
     }
 }
@@ -135,7 +142,9 @@ impl Credential {
     /// Derives a credential from a password and a random salt. Takes milliseconds of CPU time.
     #[must_use]
     pub fn of_password(mechanism: Mechanism, password: &[u8], iterations: NonZeroU32) -> Self {
-        let salt = super::random::<SALT_BYTES>().to_vec();
+        // MongoDB's C driver wants four bytes less than a key has.
+        let salt =
+            super::random::<SALT_BYTES>()[..SALT_BYTES.min(mechanism.key_bytes() - 4)].to_vec();
         Self::of_salted(
             mechanism,
             &salted(mechanism, password, &salt, iterations),

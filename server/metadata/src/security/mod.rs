@@ -13,7 +13,7 @@
 //! - [`role`]: MongoDB's built-in roles
 
 pub mod acl;
-mod base64;
+pub mod base64;
 mod credential;
 mod fake;
 mod principal;

@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 /// The database on which the roles for the whole cluster are granted.
 pub const ADMIN: &str = "admin";
 
+/// The role that manages users.
+pub const USER_ADMIN: &str = "userAdmin";
+
 /// The resources that a role covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
@@ -57,10 +60,13 @@ impl Role {
         Self::of_cluster("readAnyDatabase", READ, &[]),
         Self::of_cluster("readWriteAnyDatabase", READ_WRITE, &[]),
         Self::of_cluster("dbAdminAnyDatabase", MANAGE, &[]),
-        Self::of_cluster("userAdmin", &[], &[Alter, Describe]),
+        Self::of_cluster(USER_ADMIN, &[], &[Alter, Describe]),
+        // On any other database than `admin`. MongoDB's commands on users check for it by name.
+        Self::of_database(USER_ADMIN, &[]),
         Self::of_cluster("userAdminAnyDatabase", &[], &[Alter, Describe]),
         Self::of_cluster("clusterMonitor", &[Describe], MONITOR),
         Self::of_cluster("hostManager", &[], OPERATE),
+        Self::of_cluster("clusterManager", &[Describe], OPERATE),
         Self::of_cluster("clusterAdmin", &[Describe], OPERATE),
         Self::of_cluster("backup", READ, &[]),
         Self::of_cluster("restore", RESTORE, &[]),

@@ -87,6 +87,12 @@ impl Scram {
         ))
     }
 
+    /// Replaces the name that [`Scram::finish`] returns, for a user that is stored under another.
+    #[must_use]
+    pub fn with_user(self, user: String) -> Self {
+        Self { user, ..self }
+    }
+
     /// Verifies the client-final message and returns the user name and the server-final message.
     pub fn finish(self, client_final: &[u8]) -> Result<(String, Vec<u8>), ScramError> {
         let (without_proof, proof) =

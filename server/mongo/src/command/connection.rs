@@ -64,6 +64,8 @@ fn application(client: DocumentRef<'_>) -> Result<Option<&str>> {
 /// The first message of a SASL exchange.
 #[derive(Debug)]
 pub struct SaslStart<'a> {
+    /// The database of the user, if the command is part of a `hello`.
+    pub database: Option<&'a str>,
     /// The name of the mechanism.
     pub mechanism: &'a str,
     /// The message.
@@ -79,9 +81,14 @@ pub fn sasl_start(request: &Request) -> Result<SaslStart<'_>> {
         "payload" => payload: &[u8],
         "options" => options: Option<SkipsEmptyRound>,
         "autoAuthorize" => _: Ignored<'_>,
-        "db" => _: Option<&str>,
+        "db" => database: Option<&str>,
     });
-    Ok(SaslStart { mechanism, payload, skips_empty_round: options.is_some_and(|skips| skips.0) })
+    Ok(SaslStart {
+        mechanism,
+        database,
+        payload,
+        skips_empty_round: options.is_some_and(|skips| skips.0),
+    })
 }
 
 struct SkipsEmptyRound(bool);

@@ -112,3 +112,47 @@ pub fn data_size(request: &Request) -> Result<DataSize<'_>> {
     }
     Ok(DataSize { namespace, range, is_estimate: estimate.0 })
 }
+
+/// The arguments of `splitVector`.
+#[derive(Debug)]
+pub struct SplitVector<'a> {
+    /// The full name of the collection.
+    pub namespace: &'a str,
+    /// The fields of the keys.
+    pub pattern: Document,
+    /// The first key, and the one after the last.
+    pub range: Option<(Document, Document)>,
+    /// The size of a part; `None` for two halves.
+    pub part_bytes: Option<u64>,
+    /// The most keys to return.
+    pub keys_max: u64,
+}
+
+/// Parses `splitVector`.
+pub fn split_vector(request: &Request) -> Result<SplitVector<'_>> {
+    read_fields!(request.arguments(), {
+        "keyPattern" => pattern: Document,
+        "min" => min: Option<Document>,
+        "max" => max: Option<Document>,
+        "force" => halves: Flag,
+        "maxChunkSize" => mebibytes: Option<u64>,
+        "maxChunkSizeBytes" => bytes: Option<u64>,
+        "maxSplitPoints" => keys_max: Option<u64>,
+    });
+    let [min, max] = [min, max].map(|key| key.filter(|key| !key.is_empty()));
+    ensure!(
+        min.is_some() == max.is_some(),
+        Code::BAD_VALUE,
+        "give both 'min' and 'max', or neither"
+    );
+    ensure!(!pattern.is_empty(), Code::BAD_VALUE, "'keyPattern' cannot be empty");
+    let part_bytes = mebibytes.map(|it| it.saturating_mul(1 << 20)).or(bytes).filter(|_| !halves.0);
+    ensure!(
+        halves.0 || part_bytes > Some(0),
+        Code::INVALID_OPTIONS,
+        "give 'maxChunkSize' or 'force'"
+    );
+    let namespace = request.arguments().field("splitVector").read(Some(request.value()))?;
+    let keys_max = keys_max.filter(|it| *it > 0).unwrap_or(u64::MAX);
+    Ok(SplitVector { namespace, pattern, range: min.zip(max), part_bytes, keys_max })
+}

@@ -67,6 +67,8 @@ pub enum Setting {
     Quiet(bool),
     /// `internalQueryStatsRateLimit`.
     QueryStatsRateLimit(i32),
+    /// `ttlMonitorSleepSecs`, at least 1.
+    ExpiryPeriod(u32),
 }
 
 /// Parses `setParameter`. The result is not empty.
@@ -84,12 +86,17 @@ pub fn set(request: &Request) -> Result<Vec<Setting>> {
             let invalid = || Error::bad_value("internalQueryStatsRateLimit must be at least -1");
             limit.filter(|limit| *limit >= -1).map(Setting::QueryStatsRateLimit).ok_or_else(invalid)
         }
+        b"ttlMonitorSleepSecs" => {
+            let seconds = value.as_number().and_then(|it| u32::try_from(to_integer(it)).ok());
+            let invalid = || Error::bad_value("ttlMonitorSleepSecs must be at least 1");
+            seconds.filter(|seconds| *seconds > 0).map(Setting::ExpiryPeriod).ok_or_else(invalid)
+        }
         b"featureCompatibilityVersion" => {
             Err(Error::new(Code::ILLEGAL_OPERATION, "use setFeatureCompatibilityVersion"))
         }
         _ => Err(Error::new(
             Code::INVALID_OPTIONS,
-            "only logLevel, quiet and internalQueryStatsRateLimit can be set",
+            "only logLevel, quiet, ttlMonitorSleepSecs and internalQueryStatsRateLimit can be set",
         )),
     };
     let settings = request.own_fields().map(parse).collect::<Result<Vec<_>>>()?;

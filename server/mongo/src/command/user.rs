@@ -54,8 +54,10 @@ pub struct User<'a> {
     pub name: &'a str,
     /// The password.
     pub password: Option<&'a str>,
-    /// Whether the password is only for SCRAM-SHA-256.
-    pub is_sha256_only: bool,
+    /// The mechanisms that the password is for, if not all.
+    pub mechanisms: Option<Vec<&'a str>>,
+    /// In place of a password: its keys, as `admin.system.users` has them. MongoDB lacks this field.
+    pub credentials: Option<DocumentRef<'a>>,
     /// The roles.
     pub roles: Option<Vec<Name<'a>>>,
     /// What the application stores with the user.
@@ -74,21 +76,56 @@ pub fn user(request: &Request) -> Result<User<'_>> {
         "roles" => roles: Option<Roles<'_>>,
         "customData" => custom_data: Option<DocumentRef<'_>>,
         "mechanisms" => mechanisms: Option<Vec<&str>>,
+        "credentials" => credentials: Option<DocumentRef<'_>>,
         "digestPassword" => digests: Option<bool>,
         "authenticationRestrictions" => restrictions: Option<ArrayRef<'_>>,
     });
     refuse(restrictions.is_some_and(|all| !all.is_empty()), "authenticationRestrictions")?;
     refuse(digests == Some(false), "a password that the client has digested")?;
-    let is_sha256_only = mechanisms.is_some();
-    refuse(
-        mechanisms.is_some_and(|all| !all.contains(&"SCRAM-SHA-256")),
-        "a user without SCRAM-SHA-256",
-    )?;
+    let is_known = |name: &&str| ["SCRAM-SHA-1", "SCRAM-SHA-256"].contains(name);
+    let are_valid =
+        mechanisms.as_ref().is_none_or(|all| !all.is_empty() && all.iter().all(is_known));
+    ensure!(are_valid, Code::BAD_VALUE, "the mechanisms are SCRAM-SHA-1 and SCRAM-SHA-256");
+    let has_both = password.is_some() && credentials.is_some();
+    ensure!(!has_both, Code::BAD_VALUE, "give either 'pwd' or 'credentials'");
     ensure!(password != Some(""), Code::BAD_VALUE, "the password cannot be empty");
-    let has_effect = password.is_some() || !is_sha256_only;
+    let has_effect = password.is_some() || mechanisms.is_none();
     ensure!(has_effect, Code::BAD_VALUE, "'mechanisms' requires 'pwd'");
     let roles = roles.map(|roles| roles.0);
-    Ok(User { name: subject(request)?, password, is_sha256_only, roles, custom_data })
+    Ok(User { name: subject(request)?, password, mechanisms, credentials, roles, custom_data })
+}
+
+/// Returns the text that MongoDB's drivers use as the password of SCRAM-SHA-1.
+pub fn legacy_digest(name: &str, password: &str) -> String {
+    let mut hash = crate::md5::Md5::default();
+    hash.update(format!("{name}:mongo:{password}").as_bytes());
+    hash.finish()
+}
+
+/// The arguments of `_mergeAuthzCollections`, by which `mongorestore` restores users.
+#[derive(Debug)]
+pub struct Merge<'a> {
+    /// The full name of the collection with the users.
+    pub users: Option<&'a str>,
+    /// That of the collection with custom roles.
+    pub roles: Option<&'a str>,
+    /// Whether these users replace those that exist.
+    pub replaces: bool,
+    /// The only database whose users are restored.
+    pub database: Option<&'a str>,
+}
+
+/// Parses `_mergeAuthzCollections`.
+pub fn merge(request: &Request) -> Result<Merge<'_>> {
+    read_fields!(request.arguments(), {
+        "tempUsersCollection" => users: Option<&str>,
+        "tempRolesCollection" => roles: Option<&str>,
+        "drop" => replaces: Flag,
+        "db" => database: &str,
+    });
+    let [users, roles, database] =
+        [users, roles, Some(database)].map(|it| it.filter(|it| !it.is_empty()));
+    Ok(Merge { users, roles, replaces: replaces.0, database })
 }
 
 /// Parses `grantRolesToUser` or `revokeRolesFromUser`, and returns the roles.

@@ -66,6 +66,22 @@ pub struct Writes {
 }
 
 impl Writes {
+    /// Returns the request for statements that are all for one collection, and are not retried.
+    #[must_use]
+    pub fn into_write(self) -> millpond_shard::Write {
+        let Self { operations, ordered, variables, keep_empty_timestamps } = self;
+        let statements = operations.into_iter().map(|it| it.statement).collect();
+        millpond_shard::Write {
+            statements,
+            ordered,
+            variables,
+            keep_empty_timestamps,
+            ..<_>::default()
+        }
+    }
+}
+
+impl Writes {
     fn new(operations: Vec<Operation>, ordered: Option<bool>, variables: Option<Document>) -> Self {
         Self {
             operations,

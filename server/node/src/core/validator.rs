@@ -49,6 +49,7 @@ impl ProduceRules {
             append_time: self.timestamps.is_none(),
             timestamp_min,
             timestamp_max,
+            is_import: false,
         }
     }
 }
@@ -80,7 +81,16 @@ impl Validator {
         // First, as in Kafka: producers split a batch that is too long, whatever else is wrong with
         // it.
         check_length(batch.len(), accepts.batch_bytes_max)?;
-        let rules = accepts.rules(now_ms);
+        self.validate_by(rt, accepts.rules(now_ms), batch).await
+    }
+
+    /// Validates a batch of any length by these rules, and corrects its header.
+    pub(crate) async fn validate_by(
+        &self,
+        rt: &Runtime,
+        rules: Rules,
+        batch: &mut BytesMut,
+    ) -> Result<Header, NodeError> {
         let mut scratch = self.scratch.take();
         let validated = self.validate_in_steps(rt, rules, batch, &mut scratch).await;
         scratch.shrink();

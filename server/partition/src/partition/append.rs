@@ -102,6 +102,12 @@ impl Partition {
         disk: DiskUse,
     ) -> Result<Pending, NodeError> {
         self.check_unlocked()?;
+        if self.is_import_only() {
+            return Err(NodeError::BatchRejected {
+                reason: "the topic takes no producers until its migration has cut over".into(),
+                advice: "see `millpond migrate status`",
+            });
+        }
         // Markers are exempt from the size limit; otherwise a transaction could stay open forever.
         if !header.is_control() {
             check_length(batch.len(), self.message_bytes_max.get())?;

@@ -48,7 +48,8 @@ impl Partition {
         commit_ms: i64,
     ) -> Result<(), NodeError> {
         let ended = |view: ProducerView| view.ended >= marker.number || view.epoch > epoch;
-        if self.producer(producer_id)?.is_some_and(ended) {
+        // An imported topic has no transaction, and the marker would take an offset of its source.
+        if self.producer(producer_id)?.is_some_and(ended) || self.is_import_only() {
             return self.wait_high_watermark(self.state()?.end_offset).await;
         }
         let is_open = self.producer(producer_id)?.is_some_and(|it| it.open.is_some());

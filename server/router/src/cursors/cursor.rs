@@ -244,7 +244,7 @@ impl Cursor {
 
     /// For a change stream: the position behind `last`, the last result that was taken.
     pub(crate) fn resume_token(&self, last: Option<&Document>) -> Option<Document> {
-        let stream = self.stream()?;
+        let stream = self.stream().filter(|stream| stream.oplog().is_none())?;
         let is_ahead = !self.ready.is_empty();
         let of_last = last.filter(|_| is_ahead).and_then(|it| it.get("_id")?.as_document());
         Some(of_last.map_or_else(|| stream.resume_token(), |it| it.to_document().detach()))
@@ -281,6 +281,10 @@ impl Cursor {
         match &step {
             Step::Document(result) => {
                 self.stream().map_or(Ok(()), |stream| stream.check_result(result))?;
+                if let Some(fragments) = self.stream().and_then(|stream| stream.split(result)) {
+                    fragments.into_iter().rev().for_each(|it| self.put_back(it));
+                    return Ok(Step::Yield);
+                }
                 self.page_bytes = self.page_bytes.saturating_sub(bytes_of(result));
             }
             Step::NeedsInput => return self.pull_input(),

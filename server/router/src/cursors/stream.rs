@@ -5,11 +5,14 @@
 //! - [`roster`]: the collections that have these names, and the changes of the catalog
 //! - [`merge`]: the order of the events of all shards
 //! - [`event`]: their form for clients
+//! - [`oplog`]: their form as entries of an oplog; [`fragments`]: the parts of a large one
 //! - [`regional`]: what another region needs to continue the stream
 
 mod coverage;
 mod event;
+mod fragments;
 mod merge;
+mod oplog;
 mod regional;
 mod roster;
 
@@ -22,7 +25,7 @@ use millpond_bson::{Document, ValueRef};
 use millpond_metadata::catalog::Catalog;
 use millpond_query::{
     Code, Error, ResumeToken, TokenKind,
-    pipeline::{ChangeStream, ImageMode},
+    pipeline::{ChangeStream, ImageMode, OplogEnd},
 };
 use millpond_shard::{Changes, CommitTime, ReadChanges, ShardId, time::AHEAD_MS_MAX};
 use roster::Roster;
@@ -40,6 +43,8 @@ const QUIET_MS_MAX: i64 = 10_000;
 /// How far a stream has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
+    /// An oplog begins with an entry that has no effect.
+    Starting,
     Open,
     /// Its collection or its database was removed. The next event is the last.
     Removed,
@@ -56,6 +61,10 @@ pub(crate) struct Stream {
     position: ResumeToken,
     /// The `_id` of the last event.
     last_id: Document,
+    /// The position before that event, if events are split.
+    before_last: Option<Document>,
+    /// The last time that is reported.
+    until: CommitTime,
     /// How far the token may be behind the clock while there are no events.
     quiet_ms: i64,
     /// Present if the cluster was a region when the stream was opened.
@@ -77,8 +86,18 @@ impl Stream {
         let start = options.start.unwrap_or(ResumeToken::new(now.0, TokenKind::Mark, [0; 16]));
         let mut merge = Merge::new(start);
         let is_removed = coverage.ends_with(&start);
-        let phase = if is_removed { Phase::Removed } else { Phase::Open };
-        let roster = Roster::open(coverage, options.is_expanded(), catalog, &mut merge)?;
+        let phase = match options.oplog {
+            _ if is_removed => Phase::Removed,
+            Some(_) => Phase::Starting,
+            None => Phase::Open,
+        };
+        let until = if options.oplog == Some(OplogEnd::Present) { now } else { CommitTime::END };
+        if until == now {
+            merge.aim_at(now);
+        }
+        merge.reports_creations = options.oplog.is_some();
+        let has_notices = options.is_expanded() && options.oplog.is_none();
+        let roster = Roster::open(coverage, has_notices, catalog, &mut merge)?;
         let mut this = Self {
             options,
             roster,
@@ -86,6 +105,8 @@ impl Stream {
             phase,
             position: start,
             last_id: Document::new(),
+            before_last: None,
+            until,
             quiet_ms: QUIET_MS_MIN,
             tracker,
             catalog_version,
@@ -169,7 +190,16 @@ impl Stream {
 
     /// Whether [`Self::next_event`] returns an event.
     pub(crate) fn has_event(&self) -> bool {
-        self.phase == Phase::Removed || (self.phase == Phase::Open && self.merge.has_event())
+        match self.phase {
+            Phase::Starting | Phase::Removed => true,
+            Phase::Open => self.merge.has_event() || self.merge.horizon() >= self.until,
+            Phase::Invalidated => false,
+        }
+    }
+
+    /// Where the stream ends, if it has the form of an oplog.
+    pub(crate) fn oplog(&self) -> Option<OplogEnd> {
+        self.options.oplog
     }
 
     pub(crate) fn is_invalidated(&self) -> bool {
@@ -180,11 +210,23 @@ impl Stream {
     pub(crate) fn next_event(&mut self) -> Result<Option<Document>, Error> {
         let last = ResumeToken { kind: TokenKind::Invalidate, ..self.position };
         let next = match self.phase {
-            Phase::Open => self.merge.pop(),
+            Phase::Starting => {
+                self.phase = Phase::Open;
+                return Ok(Some(oplog::nothing(CommitTime(self.position.time).next())));
+            }
+            Phase::Open => self.merge.pop().filter(|(token, _)| token.time <= self.until.0),
             Phase::Removed => Some((last, Event::Invalidate)),
             Phase::Invalidated => None,
         };
-        let Some((token, event)) = next else { return Ok(None) };
+        let Some((token, event)) = next else {
+            let has_ended = self.phase == Phase::Open && self.merge.horizon() >= self.until;
+            self.phase = if has_ended { Phase::Invalidated } else { self.phase };
+            return Ok(has_ended.then(|| oplog::nothing(self.until)));
+        };
+        if self.position != self.merge.start() {
+            self.options.fragments_seen = 0;
+        }
+        self.before_last = self.options.splits_events.then(|| self.form_of(self.position));
         (self.position, self.quiet_ms) = (token, QUIET_MS_MIN);
         self.phase = match token.kind {
             _ if self.roster.coverage().ends_with(&token) => Phase::Removed,
@@ -195,12 +237,23 @@ impl Stream {
             tracker.note_reported(SharedShard::new(token.collection, token.shard), changed);
         }
         self.last_id = self.form_of(token);
-        event.render(&token, &self.last_id, &self.options).map(Some)
+        match self.options.oplog {
+            Some(_) => Ok(Some(oplog::entry(&event, &token))),
+            None => event.render(&token, &self.last_id, &self.options).map(Some),
+        }
+    }
+
+    /// Returns the fragments of a result of the last event, if that is to be split.
+    pub(crate) fn split(&self, result: &Document) -> Option<Vec<Document>> {
+        let mut all = fragments::split(result, self.before_last.as_ref()?)?;
+        Some(all.split_off(self.options.fragments_seen.min(all.len() - 1)))
     }
 
     /// Fails unless a result of the pipeline still has the token of the last event as its `_id`.
     pub(crate) fn check_result(&self, result: &Document) -> Result<(), Error> {
-        if result.get("_id") == Some(ValueRef::Document(self.last_id.view())) {
+        let is_exempt = self.options.oplog.is_some()
+            || self.options.splits_events && result.contains_key(fragments::SPLIT_EVENT);
+        if is_exempt || result.get("_id") == Some(ValueRef::Document(self.last_id.view())) {
             return Ok(());
         }
         let message = "the pipeline has changed the _id of an event, which is its resume token";

@@ -77,6 +77,11 @@ impl Indexes<'_> {
             let message = "a geospatial index needs a cluster whose upgrade is finalized";
             return Err(DocumentError::failed(Code::CANNOT_CREATE_INDEX, message));
         }
+        let has_unique_text = self.router.catalog.borrow().version() >= ClusterVersion::MIGRATIONS;
+        if !has_unique_text && indexes.iter().any(|it| it.is_for_text() && it.is_unique()) {
+            let message = "a unique text index needs a cluster whose upgrade is finalized";
+            return Err(DocumentError::failed(Code::CANNOT_CREATE_INDEX, message));
+        }
         let target = self.existing(namespace).await?;
         indexes.iter().try_for_each(|index| {
             check_shard_key(shard_key_of(&target.collection).as_ref(), index)

@@ -10,10 +10,10 @@ use crate::{
     reservation::Reservation,
     target::Target,
 };
-use millpond_bson::{DOCUMENT_BYTES_MAX, Document};
+use millpond_bson::{DOCUMENT_BYTES_MAX, Document, ValueRef};
 use millpond_query::{
     Code, Error, Pipeline,
-    pipeline::{Step, Work},
+    pipeline::{OplogEnd, Step, Work},
     request::{self, Page, Request, Requester, Subquery},
 };
 use millpond_resources::{Activity, bytes_of};
@@ -27,6 +27,8 @@ const ELEMENT_BYTES: usize = 9;
 const BATCH_MEMORY_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
 /// Factor by which each page of a batch may have more documents than the one before.
 const PAGE_GROWTH: u64 = 4;
+/// A batch of an oplog ends from this size on, at the next new time.
+const OPLOG_BATCH_BYTES: usize = 512 << 10;
 /// How long a change stream that is behind reads on, even if its batch should not wait.
 const CATCH_UP_NS: Nanos = 200_000_000;
 
@@ -186,7 +188,8 @@ impl BatchBuilder<'_> {
         let reads_ahead = self.cursor.position().is_none()
             && self.cursor.stream().is_none()
             && self.limits.documents_max > 0;
-        while reads_ahead || !self.has_all_documents() {
+        // So is an oplog, whose readers continue after the last time that they have seen.
+        while reads_ahead || !self.has_all_documents() || self.last_oplog_time().is_some() {
             let has_room = match self.step().await? {
                 Step::Document(result) => self.add(result).await?,
                 Step::NeedsInput if self.cursor.stream().is_some() => {
@@ -248,6 +251,10 @@ impl BatchBuilder<'_> {
         self.results.len() as u64 >= self.limits.documents_max
     }
 
+    fn last_oplog_time(&self) -> Option<ValueRef<'_>> {
+        self.cursor.stream()?.oplog().and(self.results.last())?.get("ts")
+    }
+
     fn may_end_early(&self) -> bool {
         !self.results.is_empty() && !self.limits.is_last
     }
@@ -257,7 +264,9 @@ impl BatchBuilder<'_> {
         let array_bytes = self.array_bytes + result.byte_len() + ELEMENT_BYTES;
         let memory_bytes = self.memory_bytes + bytes_of(&result);
         let needed = memory_bytes + self.cursor.page_bytes();
-        let is_full = self.has_all_documents()
+        let is_between_times = self.last_oplog_time().map(|time| result.get("ts") != Some(time));
+        let is_full = (self.has_all_documents() && is_between_times != Some(false))
+            || (array_bytes > OPLOG_BATCH_BYTES && is_between_times == Some(true))
             || (array_bytes > self.limits.bytes_max && !self.results.is_empty())
             || (memory_bytes > BATCH_MEMORY_MAX && self.may_end_early());
         if is_full || !self.memory.try_cover(needed) {
@@ -314,14 +323,18 @@ impl BatchBuilder<'_> {
     /// Lets a change stream read its shards. Returns false if the batch should end instead.
     async fn add_events(&mut self) -> Result<bool> {
         self.pause().await?;
+        let is_enough = self.may_end_early() || self.has_all_documents();
         let Input::Changes(stream) = &mut self.cursor.input else { return Ok(false) };
         let now = self.docs.router.rt.mono();
         let waited = self.first_round.map(|began| now - began);
         let left = self.limits.wait.saturating_sub(waited.unwrap_or(0));
         let catches_up = waited.is_none_or(|waited| stream.is_behind() && waited < CATCH_UP_NS);
-        if !self.results.is_empty() || (left == 0 && !catches_up) {
+        let has_end = stream.oplog() == Some(OplogEnd::Present);
+        let has_waited = !self.results.is_empty() || (left == 0 && !catches_up);
+        if if has_end { is_enough } else { has_waited } {
             return Ok(false);
         }
+        let left = if has_end { CATCH_UP_NS } else { left };
         self.first_round.get_or_insert(now);
         let patience = Patience { waited: waited.unwrap_or(0), left };
         let round = self.docs.change_streams().read_round(stream, patience).await?;

@@ -95,6 +95,12 @@ impl Query {
         &self.namespace
     }
 
+    /// Gives the cursor another namespace, for a query that stands for the read of a collection.
+    #[must_use]
+    pub fn with_namespace(self, namespace: &Namespace) -> Self {
+        Self { namespace: namespace.to_string(), ..self }
+    }
+
     /// The collection that `$out` or `$merge` writes to, and creates if it is missing.
     #[must_use]
     pub fn output(&self) -> Option<&Namespace> {

@@ -29,15 +29,7 @@ impl Queries<'_> {
     ) -> Result<Query> {
         let natural = natural_order(&find.sort);
         let hint = natural.map(Hint::Natural).or(options.hints.hint.clone());
-        let count = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
-        let stages = [
-            (!find.filter.is_empty()).then(|| doc! {"$match": find.filter}),
-            (!find.sort.is_empty() && natural.is_none()).then(|| doc! {"$sort": find.sort}),
-            (find.skip > 0).then(|| doc! {"$skip": count(find.skip)}),
-            find.limit.map(|limit| doc! {"$limit": count(limit)}),
-            (!find.projection.is_empty()).then(|| doc! {"$project": find.projection}),
-        ];
-        let stages: Array = stages.into_iter().flatten().collect();
+        let stages: Array = find.stages().collect();
         let options = ReadOptions { hints: hint.into(), ..options.clone() };
         self.aggregate(namespace.database(), Some(namespace), stages.view(), &options).await
     }

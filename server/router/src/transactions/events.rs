@@ -39,6 +39,8 @@ impl Destination {
             "is internal or belongs to a collection"
         } else if catalog.hold_of(topic) == Hold::Locked {
             "is being restored"
+        } else if settings.is_import_only {
+            "is being migrated"
         } else if lanes.is_some_and(|(stream, _)| stream.mode == Mode::Quorum) {
             "is replicated in quorum mode"
         } else if lanes.is_some_and(|(it, _)| it.partitions() as usize > topic.partitions.len()) {

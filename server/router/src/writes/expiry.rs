@@ -6,20 +6,23 @@ use super::{Writes, write::Recipient};
 use crate::{collection::options_of, error::Result, op::Caller, router::Router};
 use millpond_bson::{Value, ValueRef, doc};
 use millpond_metadata::catalog::{Namespace, Topic};
-use millpond_runtime::{Rt, SchedulingClass};
+use millpond_runtime::{Rt, SchedulingClass, rt::timeout};
 use millpond_shard::{Action, Modify, Write};
 use std::{rc::Rc, time::Duration};
 
 const OPTION: &str = "expireAfterSeconds";
-const EXPIRE_EVERY: Duration = Duration::from_secs(60);
 
 impl Router {
     /// Starts the task that deletes expired documents. Call it on one core of the node.
     pub(crate) fn expire_collections(self: &Rc<Self>) {
         let (rt, router) = (self.rt.clone(), Rc::downgrade(self));
+        let mut period = self.expiry_period.subscribe();
         self.rt.spawn("expire collections", SchedulingClass::Background, async move {
             loop {
-                rt.sleep(EXPIRE_EVERY).await;
+                let pause = Duration::from_secs((*period.borrow_and_update()).into());
+                if let Ok(Err(_)) = timeout(&rt, pause, period.changed()).await {
+                    return;
+                }
                 let running = router.upgrade().filter(|router| !router.cluster().is_stopping());
                 let Some(router) = running else { return };
                 for namespace in router.expiring_collections() {

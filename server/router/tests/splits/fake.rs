@@ -344,6 +344,7 @@ fn new_router(
         activity: Rc::new(Activity::new(NODE, CoreId(0), 1)),
         transactions: Arc::new(TransactionTable::new()),
         turn: Arc::default(),
+        expiry_period: tokio::sync::watch::Sender::new(60),
     };
     Router::new(rt, NODE, config, &plan, parts, cluster)
 }

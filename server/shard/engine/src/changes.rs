@@ -63,6 +63,7 @@ pub(crate) async fn read(shard: &Execution<'_>, request: ReadChanges) -> Result<
         if start.may_have_skipped(page.next, record.offset) {
             check_gap(shard, request.after, record.logged)?;
         }
+        page.is_from_start |= record.offset.0 == 0 && record.time > request.after;
         (page.next, page.closed) = (record.offset.plus(1), record.closed);
         let is_index = record.kind == ChangeKind::Indexes && request.wants_indexes;
         let is_wanted = record.time > request.after && (is_index || record.kind.changes_document());

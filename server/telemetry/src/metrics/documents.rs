@@ -17,6 +17,12 @@ pub struct DocumentSnapshot {
     pub balancer_steps: u64,
     /// Problems that the balancer could not solve in its last round.
     pub balancer_refusals: u64,
+    /// Migrations that have not cut over. One core of the cluster counts them.
+    pub migrations: u64,
+    /// Those of them that do not run, or report a problem.
+    pub migrations_failing: u64,
+    /// The largest lag of those that have copied their data, in seconds.
+    pub migration_lag_s: u64,
     /// Documents that reads and writes have examined.
     pub examined: u64,
     /// Documents that scans have copied out of the store's pages.

@@ -6,6 +6,7 @@ admin.py SERVER open|secured
 import hashlib
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
 
 import bson
 from pymongo import MongoClient
@@ -14,8 +15,8 @@ from support import fails
 server, phase = sys.argv[1:]
 
 
-def connect(user, password="secret", **options):
-    return MongoClient(server, username=user, password=password, **options)
+def connect(user, password="secret"):
+    return MongoClient(server, username=user, password=password, authSource="shop" if user == "ann" else "admin")
 
 
 def checks_read_the_documents(shop):
@@ -45,6 +46,16 @@ def commands_are_counted(client):
     assert stats["latencyStats"]["writes"]["ops"] == 1
 
 
+def expiry_can_be_hastened(client):
+    series = client.shop.create_collection("series", timeseries={"timeField": "at"}, expireAfterSeconds=1)
+    series.insert_one({"at": datetime(2020, 1, 1)})
+    assert client.admin.command("setParameter", ttlMonitorSleepSecs=1)["was"] == 60
+    while series.find_one():
+        pass
+    with fails(2):
+        client.admin.command("setParameter", ttlMonitorSleepSecs=0)
+
+
 def slow_commands_are_logged(admin):
     admin.command("setParameter", logLevel=1)
     assert admin.command("profile", 0, slowms=0)["slowms"] == 100
@@ -56,7 +67,7 @@ def slow_commands_are_logged(admin):
 
 
 def roles_decide(root):
-    ann = connect("ann", authSource="shop")
+    ann = connect("ann")
     assert ann.shop.orders.count_documents({}) == 100
     status = ann.admin.command("connectionStatus")["authInfo"]
     assert status["authenticatedUserRoles"] == [{"role": "read", "db": "shop"}]
@@ -147,7 +158,7 @@ def profiles_need_rights(root):
 
 def users_change_and_go(root):
     with fails(51003):
-        root.other.command("createUser", "ann", pwd="x", roles=[])
+        root.shop.command("createUser", "ann", pwd="x", roles=[])
     with fails(31):
         root.shop.command("createUser", "bob", pwd="x", roles=["root"])
     with fails(11):
@@ -168,6 +179,7 @@ if phase == "open":
     client = MongoClient(server)
     checks_read_the_documents(client.shop)
     commands_are_counted(client)
+    expiry_can_be_hastened(client)
     slow_commands_are_logged(client.admin)
     client.admin.command("createUser", "root", pwd="secret", roles=["root"])
     client.shop.command("createUser", "ann", pwd="secret", roles=["read"], customData={"desk": 7})

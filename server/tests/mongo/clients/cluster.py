@@ -42,8 +42,7 @@ def replica_set():
     states = lambda: sorted(it["stateStr"] for it in admin.command("replSetGetStatus")["members"])
     with fails(23):
         admin.command("replSetInitiate")
-    with fails(115):
-        client.local["oplog.rs"].find_one()
+    assert client.local["oplog.rs"].find_one()
     hosts = [it["host"] for it in admin.command("replSetGetConfig")["config"]["members"]]
     assert hosts == [node.address for node in NODES], hosts
     counters.insert_many({"_id": key, "n": 0} for key in "ab")

@@ -42,6 +42,7 @@ fn prove_again(
     );
     let mut salted = vec![0; mechanism.key_bytes()];
     let algorithm = match mechanism {
+        Mechanism::ScramSha1 => ring::pbkdf2::PBKDF2_HMAC_SHA1,
         Mechanism::ScramSha256 => ring::pbkdf2::PBKDF2_HMAC_SHA256,
         Mechanism::ScramSha512 => ring::pbkdf2::PBKDF2_HMAC_SHA512,
     };

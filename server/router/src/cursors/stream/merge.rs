@@ -5,6 +5,7 @@
 //! asked to close the time of the latest waiting event, so it holds no event back.
 
 use super::event::Event;
+use crate::collection::options_of;
 use millpond_metadata::catalog::{Catalog, Collection};
 use millpond_query::{ResumeToken, TokenKind};
 use millpond_runtime::{GroupId, Offset};
@@ -44,6 +45,8 @@ pub(super) struct Feed {
     closed: CommitTime,
     last_event: CommitTime,
     has_more: bool,
+    /// Whether the collection had no record at the start, and has had no event since.
+    is_new: bool,
 }
 
 /// The feeds of a stream, and the events that they have produced.
@@ -58,6 +61,8 @@ pub(super) struct Merge {
     horizon: CommitTime,
     /// The time of the latest event so far, up to which the horizon should advance.
     goal: CommitTime,
+    /// Whether `create` precedes the first event of a collection, as an oplog needs it.
+    pub(super) reports_creations: bool,
 }
 
 impl Tenure {
@@ -95,6 +100,7 @@ impl Tenure {
                 closed: after,
                 last_event: CommitTime::default(),
                 has_more: true,
+                is_new: false,
             });
             self.next_shard = shard.number + 1;
         }
@@ -112,7 +118,16 @@ impl Merge {
     pub(super) fn new(start: ResumeToken) -> Self {
         let horizon = CommitTime(start.passed_time());
         let (tenures, feeds, waiting, goal) = Default::default();
-        Self { start, tenures, feeds, waiting, waiting_bytes: 0, horizon, goal }
+        Self {
+            start,
+            tenures,
+            feeds,
+            waiting,
+            waiting_bytes: 0,
+            horizon,
+            goal,
+            reports_creations: false,
+        }
     }
 
     pub(super) fn start(&self) -> ResumeToken {
@@ -226,6 +241,8 @@ impl Merge {
     pub(super) fn push(&mut self, index: usize, page: Changes) {
         let feed = &mut self.feeds[index];
         (feed.next, feed.has_more) = (Some(page.next), page.has_more);
+        let is_whole = feed.shard.number == 0 && feed.collection.sharding.is_none();
+        feed.is_new |= self.reports_creations && is_whole && page.is_from_start;
         feed.closed = feed.closed.max(page.closed);
         // A gap in the log matters only beyond what has been read.
         feed.after = feed.after.max(page.closed);
@@ -242,6 +259,10 @@ impl Merge {
             } else {
                 continue;
             };
+            if std::mem::take(&mut self.feeds[index].is_new) {
+                let created = Event::notice("create", &collection, options_of(&collection));
+                self.add(ResumeToken::new(token.time, TokenKind::Notice, collection.uuid), created);
+            }
             if token > self.start {
                 let last = &mut self.feeds[index].last_event;
                 *last = CommitTime(token.time).max(*last);
