@@ -10,6 +10,7 @@ FLAGS = --locked -j $(JOBS)
 TEST = $(CARGO) test --workspace $(FLAGS)
 NEXTEST = $(TARGET)/tools/bin/cargo-nextest nextest run --workspace --locked \
 	--build-jobs $(JOBS) --test-threads $$((2 * $(JOBS)))
+TOOLS = --release --manifest-path tools/Cargo.toml --target-dir $(TARGET)/tools-build $(FLAGS)
 # Long runs use cargo's own runner, which has no time limit and shows the output.
 SIMULATE_LOG = $(TEST) --test integration -- --nocapture
 SIMULATE_NODES = $(TEST) --test simulated -- --nocapture
@@ -31,15 +32,21 @@ setup-build:
 setup-test:
 	@.ci/setup test
 
-build: setup-build ## Build `millpond` and its benchmark harness, optimised
+build: setup-build build-tools ## Build `millpond`, its benchmark harness and its tools, optimised
 	$(CARGO) build --release $(FLAGS)
+
+# The copies are where the programs of each profile and the tests look for it.
+build-tools: setup-build ## Only `millpond-tools`, which runs migrations
+	$(CARGO) build $(TOOLS)
+	for to in release dist tools/bin; do \
+		install -D $(TARGET)/tools-build/release/millpond-tools $(TARGET)/$$to/millpond-tools; done
 
 # The dependencies keep their settings, so they are not compiled again.
 rebuild: setup-build ## The same for the loop of edit and measure: incremental, and a little slower to run
 	CARGO_INCREMENTAL=1 $(CARGO) build --release $(FLAGS) --config profile.release.codegen-units=256 \
 		--config 'profile.release.package."*".codegen-units=1'
 
-build-dist: setup-build ## The same with link-time optimisation, for shipping; takes longer
+build-dist: setup-build build-tools ## The same with link-time optimisation, for shipping; takes longer
 	$(CARGO) build --profile dist $(FLAGS)
 
 demo: ## Write records and documents, kill the server, check them; then a cluster [ARGS=]
@@ -52,13 +59,17 @@ quick: setup-test ## Format and the fast unit tests
 test: setup-test ## What CI runs: lints, unit tests, simulators, real processes and clients
 	@.ci/test default
 
-test-all: setup ## `test`, and Java, Chromium, a real MongoDB, glommio and the long suites [WITHOUT_MONGOD=1]
+test-all: setup test-tools ## `test`, and Java, Chromium, a real MongoDB, glommio and the long suites [WITHOUT_MONGOD=1]
 	@.ci/test all glommio
+
+test-tools: setup-test build-tools ## Lints and unit tests of `millpond-tools`; `test-all` has its migrations
+	$(CARGO) clippy --all-targets $(TOOLS) -- -D warnings
+	$(CARGO) test $(TOOLS)
 
 run-tests: setup-test ## Only the tests of a tier, or those that match [PROFILE=all ONLY=name]
 	$(if $(filter glommio,$(PROFILE)),MILLPOND_RUNTIME=glommio) $(NEXTEST) \
 		--profile $(or $(PROFILE),$(if $(ONLY),all,default)) \
-		$(if $(WITHOUT_MONGOD),-E 'not test(/^oracle::/)') $(ONLY)
+		$(if $(WITHOUT_MONGOD),-E 'not test(/^(oracle|migration)::/)') $(ONLY)
 
 build-tests: setup-test
 	$(TEST) --tests --no-run
@@ -69,6 +80,7 @@ doc-tests: setup-test
 # With `--examples`, rustdoc uses the dependencies that clippy has checked.
 lint: setup-test ## Format, lints of all targets, API documentation
 	$(CARGO) fmt --all --check
+	$(CARGO) fmt --check --manifest-path tools/Cargo.toml
 	$(CARGO) clippy --workspace --all-targets $(FLAGS) -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --lib --examples $(FLAGS)
 

@@ -246,6 +246,22 @@ groups:
         annotations:
           summary: "{{ $labels.job }} cannot write to the repository of its backup"
           description: "Writes go on, and the logs keep what is not uploaded while their disks have room."
+      - alert: MillpondMigrationFailing
+        expr: max by (job) (millpond_migrations_failing) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A migration of {{ $labels.job }} has stopped"
+          description: "The source may delete changes that the migration has not read."
+      - alert: MillpondMigrationBehind
+        expr: max by (job) (millpond_migration_lag_seconds) > 300
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A migration of {{ $labels.job }} is more than five minutes behind"
+          description: "It cannot cut over until it has caught up."
       - alert: MillpondBackupGap
         expr: max by (job) (millpond_backup_gaps) > min by (job) (min_over_time(millpond_backup_gaps[1h]))
         for: 0m

@@ -13,6 +13,7 @@ pub mod cli;
 pub mod http;
 pub mod log_queue;
 mod memory;
+mod migrations;
 pub mod prometheus;
 mod resolve;
 pub mod serve;

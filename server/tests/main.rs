@@ -17,6 +17,7 @@ mod docs;
 mod harness;
 mod import_cycles;
 mod kafka;
+mod migration;
 mod mongo;
 mod native;
 mod oracle;

@@ -49,6 +49,7 @@ mod health;
 mod history;
 mod import;
 mod input;
+mod migrate;
 mod node;
 pub mod out;
 mod output;
@@ -67,6 +68,7 @@ mod reset;
 mod shards;
 mod shell;
 mod show;
+mod sibling;
 mod slow_queries;
 mod source;
 mod template;
@@ -116,6 +118,8 @@ enum Command {
     Replay(replay::Replay),
     Import(import::Import),
     Export(export::Export),
+    #[command(subcommand)]
+    Migrate(migrate::Migrate),
     History(history::History),
     #[command(subcommand)]
     Backup(backup::Backup),
@@ -224,6 +228,7 @@ fn run(program: &dyn Program, cli: Cli, matches: &ArgMatches) -> Result {
         Command::Replay(args) => block_on(args.run(&global, &mut out))?,
         Command::Import(args) => block_on(args.run(&global, &mut out))?,
         Command::Export(args) => block_on(args.run(&global, &mut out))?,
+        Command::Migrate(args) => block_on(args.run(&global, &mut out))?,
         Command::History(args) => block_on(args.run(&global, &mut out))?,
         Command::Backup(args) => block_on(args.run(&global, &mut out))?,
         Command::Restore(args) => block_on(args.run(&global, &mut out))?,

@@ -132,7 +132,7 @@ impl Producer {
 }
 
 /// Reads the login password from `file`, the environment or a prompt.
-fn password_of(user: &str, file: Option<&Path>) -> Result<String> {
+pub(crate) fn password_of(user: &str, file: Option<&Path>) -> Result<String> {
     if file.is_none()
         && let Ok(password) = std::env::var("MILLPOND_PASSWORD")
     {

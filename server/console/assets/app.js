@@ -9,6 +9,7 @@ import { Balancer } from "./pages/balancer.js";
 import { Cluster } from "./pages/cluster.js";
 import { Collections } from "./pages/collections.js";
 import { Groups } from "./pages/groups.js";
+import { Migrations } from "./pages/migrations.js";
 import { Overview } from "./pages/overview.js";
 import { Projections } from "./pages/projections.js";
 import { SlowQueries } from "./pages/slow.js";
@@ -28,6 +29,7 @@ const PAGES = [
   ["cluster", "Cluster", Cluster],
   ["balancer", "Balancer", Balancer],
   ["backups", "Backups", Backups],
+  ["migrations", "Migrations", Migrations],
   ["users", "Users", Users],
 ];
 

@@ -17,7 +17,7 @@ const ASSETS: &[(&str, &str)] = assets! {
     "lib/api.js" "lib/chart.js" "lib/extjson.js" "lib/format.js" "lib/html.js"
     "lib/route.js" "lib/ui.js"
     "pages/backups.js" "pages/balancer.js" "pages/cluster.js" "pages/collections.js"
-    "pages/documents.js" "pages/explain.js" "pages/shards.js"
+    "pages/documents.js" "pages/explain.js" "pages/migrations.js" "pages/shards.js"
     "pages/groups.js" "pages/indexes.js" "pages/overview.js" "pages/projections.js"
     "pages/records.js" "pages/slow.js" "pages/topics.js" "pages/transactions.js" "pages/users.js"
 };

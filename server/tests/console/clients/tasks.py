@@ -260,6 +260,15 @@ def shards_are_split_and_the_balancer_is_paused(ui):
     assert SHOP.client.admin.command("balancerStatus")["mode"] == "off"
 
 
+def stopped_migration_is_shown(ui):
+    ui.open("migrations")
+    ui.sees("There are no migrations.")
+    status = {"timeMs": Int64(0), "phase": "copying", "done": Int64(1), "total": Int64(4), "warnings": []}
+    SHOP.client.config.migrations.insert_one({"_id": "old", "source": "mongodb://db1", "status": status})
+    ui.sees("1 of 4")
+    ui.sees("Repeat the command that has started it.")
+
+
 def everything():
     with chromium() as browser, console(browser) as ui, TemporaryDirectory() as directory:
         topics_are_created_changed_and_deleted(ui)
@@ -271,6 +280,7 @@ def everything():
         dropped_collection_comes_back(ui)
         backup_is_shown_and_restored(ui, directory)
         shards_are_split_and_the_balancer_is_paused(ui)
+        stopped_migration_is_shown(ui)
         keyboard_reaches_the_pages(ui)
 
 
