@@ -121,7 +121,7 @@ pub(crate) async fn probe(
         let key_at = |position: &u32| keys.get(*position as usize).cloned();
         for uses in shard.host.probe_others(shard.partition.group, probe).await? {
             // No snapshot may see the new holder of a key beside the former one.
-            shard.await_clocks(uses.time).await;
+            shard.await_clocks(uses.time.next()).await;
             taken.extend(uses.taken.iter().filter_map(key_at));
             contended.extend(uses.contended.iter().filter_map(key_at));
         }

@@ -11,8 +11,8 @@ use millpond_elastic::{Elastic, Selector};
 use millpond_node::meta::Change;
 use millpond_query::Code;
 use millpond_router::{Caller, DocumentError};
-use millpond_runtime::{CoreId, NodeId, Offset, Rt, SchedulingClass};
-use millpond_shard::{Action, Modify, ReadConcern, Statement, Write};
+use millpond_runtime::{CoreId, NodeId, Offset, Rt};
+use millpond_shard::{Action, CommitTime, Modify, ReadConcern, Statement, Write};
 use millpond_wire::messages::{AlterTopic, Setting};
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
@@ -155,27 +155,20 @@ fn a_unique_key_is_taken_after_it_was_freed_whatever_the_clocks_show() {
     let cluster = Cluster::start(2, 3, 1, Layout::ById);
     cluster.split();
     cluster.split();
-    for (place, partition) in (0..).zip(&cluster.settled_topic().partitions) {
-        for (_, core) in cluster.nodes.cores.all() {
-            let (group, leader) = (partition.group, NodeId(1 + place % 3));
-            let driver = core.log_dirs.driver(partition.log_dir).unwrap().clone();
-            core.rt.spawn("transfer", SchedulingClass::Serve, async move {
-                driver.transfer(group, leader);
-            });
-        }
-    }
-    cluster.nodes.perform(&Fault::JumpClock(NodeId(1), 100));
-    cluster.nodes.run_for(Duration::from_secs(3));
     let times = Vec::from_iter((0..60).map(|round| {
         cluster.on_any_core("the key changes hands", async move |core, caller| {
             let id = account(round / 2 * 7 % 16) + 1;
             let statement = match round % 2 {
                 0 => Statement::Insert(doc! {"_id": id, "seat": 1}),
-                _ => Modify::new(doc! {"_id": id}, Action::Delete).into(),
+                _ => {
+                    // The delete gets a time that the other nodes have not reached.
+                    core.observe_cluster_time(CommitTime::from_ms(core.cluster_time().ms() + 50));
+                    Modify::new(doc! {"_id": id}, Action::Delete).into()
+                }
             };
             let write = Write { statements: vec![statement], ..Write::default() };
             Ok(core.documents(caller).writes().write(&namespace(), write, false).await?.time)
         })
     }));
-    assert!(times.is_sorted(), "{times:?}");
+    assert!(times.is_sorted_by(|a, b| a < b), "{times:?}");
 }
