@@ -17,6 +17,8 @@ use millpond_query::{Code, Error, Result};
 
 /// MongoDB's buckets have at most a thousand by default.
 const MEASUREMENTS_MAX: usize = 100_000;
+/// The most values in the compressed columns of a bucket.
+const VALUES_MAX: usize = 2 << 20;
 
 fn invalid(why: &str) -> Error {
     Error::bad_value(format!("a bucket of a time series is invalid: {why}"))
@@ -71,7 +73,7 @@ pub fn unpack(bucket: DocumentRef<'_>, option: DocumentRef<'_>) -> Result<Vec<Do
         .and_then(ValueRef::as_document)
         .ok_or_else(|| invalid("it has no data"))?;
     let meta = option.get("metaField").and_then(ValueRef::as_str).zip(bucket.get("meta"));
-    let (mut all, mut bytes) = (Vec::<DocumentBuilder>::new(), 0);
+    let (mut all, mut bytes, mut steps) = (Vec::<DocumentBuilder>::new(), 0, VALUES_MAX);
     for (name, values) in data {
         let mut add = |index: usize, value: ValueRef<'_>| {
             ensure!(
@@ -108,6 +110,7 @@ pub fn unpack(bucket: DocumentRef<'_>, option: DocumentRef<'_>) -> Result<Vec<Do
             })?,
             _ => column::decode(
                 values.as_binary().ok_or_else(|| invalid("a column has another type"))?,
+                &mut steps,
                 &mut add,
             )?,
         }

@@ -57,6 +57,9 @@ pub struct Common<'a> {
     pub time_ms_max: Option<u64>,
     /// The read concern.
     pub read_concern: ReadConcern,
+    /// `notAfterMS`, which is not MongoDB's: the time from which the command must neither begin nor
+    /// change a document, in milliseconds since 1970.
+    pub not_after_ms: Option<i64>,
     /// The write concern.
     pub write_concern: Option<WriteConcern>,
     /// The read preference.
@@ -79,6 +82,7 @@ impl<'a> Common<'a> {
             "readConcern" => read_concern: Option<ReadConcern>,
             "writeConcern" => write_concern: Option<WriteConcern>,
             "maxTimeMS" => time_max: Option<Milliseconds>,
+            "notAfterMS" => not_after_ms: Option<u64>,
             "apiVersion" => version: Option<&str>,
             "apiStrict" => is_strict: Option<bool>,
             "apiDeprecationErrors" => deprecation_errors: Option<bool>,
@@ -101,6 +105,7 @@ impl<'a> Common<'a> {
             transaction,
             cluster_time: cluster_time.map(|time| time.0.into()),
             time_ms_max: time_max.map(|ms| ms.0).filter(|ms| *ms > 0),
+            not_after_ms: not_after_ms.map(|ms| ms as i64),
             read_concern: read_concern.unwrap_or_default(),
             write_concern,
             read_preference: read_preference.unwrap_or_default(),

@@ -20,7 +20,7 @@ use std::fmt;
 pub(crate) const FIELDS_MAX: usize = 256;
 
 /// The arguments that every command accepts, and that [`crate::Common`] reads.
-pub(crate) const COMMON: [&str; 14] = [
+pub(crate) const COMMON: [&str; 15] = [
     "$db",
     "lsid",
     "$clusterTime",
@@ -29,6 +29,7 @@ pub(crate) const COMMON: [&str; 14] = [
     "readConcern",
     "writeConcern",
     "maxTimeMS",
+    "notAfterMS",
     "comment",
     "apiVersion",
     "apiStrict",

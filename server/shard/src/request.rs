@@ -112,6 +112,9 @@ pub struct Write {
     pub variables: Option<Document>,
     /// The value of `$$NOW`, if several shards must agree on it.
     pub now_ms: Option<i64>,
+    /// The time from which no statement may change a document, in milliseconds since 1970. A client
+    /// that has had no response knows after it that the write cannot overtake its next one.
+    pub not_after_ms: Option<i64>,
     /// Stores top-level timestamps of zero as they are (`bypassEmptyTsReplacement`).
     pub keep_empty_timestamps: bool,
     /// Makes the write retryable: each statement changes a document at most once.

@@ -19,6 +19,20 @@ pub const UNAWAITED_MS_MAX: i64 = AHEAD_MS_MAX / 2;
 /// How far ahead of the physical clock a time is still waited for. A new leader of a shard is ahead
 /// by up to the length of a ceiling.
 pub const FUTURE_MS_MAX: i64 = 3_000;
+
+/// Fails once the time in [`crate::Write::not_after_ms`] has come.
+pub fn check_not_late(
+    not_after_ms: Option<i64>,
+    now_ms: impl FnOnce() -> i64,
+) -> millpond_query::Result<()> {
+    if not_after_ms.is_some_and(|limit| now_ms() >= limit) {
+        return Err(millpond_query::Error::new(
+            millpond_query::Code(262),
+            "the time in 'notAfterMS' has passed",
+        ));
+    }
+    Ok(())
+}
 const COUNTER_BITS: u32 = 22;
 /// The latest physical time. It leaves the last day of the range to the counter.
 const PHYSICAL_MS_MAX: i64 = (u32::MAX as i64 - 86_400) * 1000;

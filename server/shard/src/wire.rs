@@ -67,7 +67,7 @@ proto_structs! {
     Request { 1: timeout_ms, 2: cluster_time, 3: membership, 4: operation, 6: knows_seal, 7: stale_ms_max }
     Write {
         1: ordered, 2: variables, 3: keep_empty_timestamps, 4: retry_id, 5: first_statement,
-        6: rules, 7: statements, 8: statement_ids, 9: now_ms,
+        6: rules, 7: statements, 8: statement_ids, 9: now_ms, 10: not_after_ms,
     }
     TransactionId { 1: session, 2: number }
     SessionId { 1: uuid, 2: user }

@@ -216,5 +216,7 @@ impl Grid {
 
 /// Whether an index takes a value as no location at all.
 fn is_absent(value: ValueRef<'_>) -> bool {
-    value.is_nullish() || value.as_array().is_some_and(|items| items.is_empty())
+    value.is_nullish()
+        || value.as_array().is_some_and(|items| items.is_empty())
+        || value.as_document().is_some_and(|fields| fields.is_empty())
 }

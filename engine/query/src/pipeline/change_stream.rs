@@ -28,6 +28,9 @@ pub struct ChangeStream {
     pub oplog: Option<OplogEnd>,
     /// Whether the pipeline ends with `$changeStreamSplitLargeEvent`.
     pub splits_events: bool,
+    /// Whether the pipeline has `$changeStreamSkipPurged`, which is not MongoDB's: of a collection whose
+    /// changes are gone with it, only the drop is reported.
+    pub skips_purged: bool,
     /// The fragments of the first event that the client has had before it resumed.
     pub fragments_seen: usize,
 }
@@ -98,6 +101,7 @@ impl ChangeStream {
         Ok(Self {
             oplog,
             splits_events: false,
+            skips_purged: false,
             fragments_seen: fragment.and_then(|it| usize::try_from(it).ok()).unwrap_or(0),
             start,
             progress: progress.flatten().map(Box::new),

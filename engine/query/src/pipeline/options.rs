@@ -13,9 +13,10 @@ use crate::{
 
 const STAGES_MAX: usize = 1000;
 
-/// The stages that MongoDB has, whether or not they are supported.
+/// One stage of Millpond's, and those that MongoDB has, whether or not they are supported.
 #[rustfmt::skip]
 const STAGE_NAMES: &[&str] = &[
+    "$changeStreamSkipPurged",
     "$addFields", "$bucket", "$bucketAuto", "$changeStream", "$changeStreamSplitLargeEvent",
     "$collStats", "$count", "$currentOp", "$densify", "$documents", "$facet", "$fill", "$geoNear",
     "$graphLookup", "$group", "$indexStats", "$limit", "$listCatalog", "$listClusterCatalog",

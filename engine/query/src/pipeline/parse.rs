@@ -67,6 +67,7 @@ impl Find {
 }
 
 const SPLIT: &str = "$changeStreamSplitLargeEvent";
+const SKIP_PURGED: &str = "$changeStreamSkipPurged";
 
 impl LogicalPlan {
     /// Parses the arguments of `find`.
@@ -120,14 +121,15 @@ impl LogicalPlan {
                 fail!(40601, "$out and $merge can only be the last stage of a pipeline");
             } else if matches!(&plan.source, Source::ChangeStream(it) if it.splits_events) {
                 fail!(7182802, "{SPLIT} can only be the last stage of a pipeline");
-            } else if name == SPLIT {
+            } else if name == SPLIT || name == SKIP_PURGED {
                 let Source::ChangeStream(stream) = &mut plan.source else {
-                    fail!(7182804, "{SPLIT} can only be used in a change stream")
+                    fail!(7182804, "{name} can only be used in a change stream")
                 };
                 if spec.as_document().is_none_or(|it| !it.is_empty()) {
-                    fail!(7182800, "{SPLIT} requires an empty object");
+                    fail!(7182800, "{name} requires an empty object");
                 }
-                stream.splits_events = true;
+                stream.splits_events = name == SPLIT;
+                stream.skips_purged |= name == SKIP_PURGED;
             } else if name == "$geoNear" {
                 plan.stages.extend(geo_near::parse(spec, context)?);
             } else if name == "$sortByCount" {

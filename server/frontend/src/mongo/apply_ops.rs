@@ -2,6 +2,7 @@
 //! write or command, with the rights that this needs. As in MongoDB, they are not atomic.
 
 use super::{
+    buckets,
     call::{Call, Reply, Result, check_writable, compute},
     collections, indexes, options,
 };
@@ -41,13 +42,18 @@ async fn change(
 ) -> Result<()> {
     let namespace = Namespace::parse(namespace)?;
     call.authorize(&[Read, Write], &namespace)?;
+    check_replayable(namespace.collection())?;
     check_writable(&namespace)?;
     let id = key.filter(|_| operation == "u").unwrap_or(object).get("_id");
     let id = id.ok_or_else(|| Error::new(Code::NO_SUCH_KEY, "an entry of the oplog has no _id"))?;
     let (filter, name) = (doc! {"_id": {"$eq": id}}, namespace.collection());
     let execute = async |command: Document| {
         let run = async |call: &Call<'_>| {
-            let parse = if command.contains_key("delete") { write::delete } else { write::update };
+            let parse = match call.request.name() {
+                "insert" => write::insert,
+                "delete" => write::delete,
+                _ => write::update,
+            };
             let write = call.parse(parse).await?.into_write();
             let mut written = call
                 .documents()
@@ -65,9 +71,23 @@ async fn change(
         let statement = doc! {"q": filter, "u": new, "upsert": operation == "i"};
         doc! {"update": name, "updates": [statement], "bypassEmptyTsReplacement": true}
     };
-    match (operation, object.get("$v").and(object.get("diff")).and_then(ValueRef::as_document)) {
-        ("d", _) => {
-            execute(doc! {"delete": name, "deletes": [{"q": filter, "limit": 1}]}).await.map(drop)
+    let is_series = buckets::option_of(call, &namespace).await?.is_some();
+    let delete = doc! {"delete": name, "deletes": [{"q": &filter, "limit": i32::from(!is_series)}]};
+    let is_whole = object.contains_key("_id");
+    let diff = object.get("$v").and(object.get("diff")).filter(|_| !is_whole);
+    match (operation, diff.and_then(ValueRef::as_document)) {
+        ("d", _) => execute(delete).await.map(drop),
+        // Neither a measurement nor a document with a field `$name` can be written by a replacement.
+        ("i" | "u", None)
+            if is_series
+                || is_whole && object.iter().any(|it| it.0.as_bytes().starts_with(b"$")) =>
+        {
+            let insert =
+                doc! {"insert": name, "documents": [object], "bypassEmptyTsReplacement": true};
+            if execute(delete).await? || operation == "i" {
+                execute(insert).await?;
+            }
+            Ok(())
         }
         ("u", Some(diff)) => loop {
             let found = call.documents().queries().read_stored(&namespace, filter.clone()).await?;
@@ -83,11 +103,24 @@ async fn change(
             }
         },
         ("i" | "u", _) => {
-            let new: Document = object.iter().filter(|(name, _)| *name != "$v").collect();
+            // Before MongoDB 5.0, `$v` stands beside the operators of an update.
+            let new: Document = object.iter().filter(|it| it.0 != "$v").collect();
             execute(update(&filter, new.view())).await.map(drop)
         }
         _ => Err(Error::bad_value("the 'op' of an entry must be i, u, d, c or n").into()),
     }
+}
+
+/// Fails for the collections in which MongoDB keeps views and time series.
+fn check_replayable(collection: &str) -> Result<()> {
+    let is_foreign = collection == "system.views" || collection.starts_with("system.buckets.");
+    let advice = "dump while these do not change, or use `millpond migrate mongodb`";
+    ensure!(
+        !is_foreign,
+        Code::COMMAND_NOT_SUPPORTED,
+        "MongoDB's entries for views and time series cannot be replayed: {advice}"
+    );
+    Ok(())
 }
 
 async fn command(call: &Call<'_>, Entry { namespace, object, uuid, .. }: Entry<'_>) -> Result<()> {
@@ -95,6 +128,7 @@ async fn command(call: &Call<'_>, Entry { namespace, object, uuid, .. }: Entry<'
         namespace.split('.').next().unwrap_or_default(),
         object.first().ok_or_else(|| Error::bad_value("an entry of the oplog has no command"))?,
     );
+    check_replayable(subject.as_str().filter(|_| name != "drop").unwrap_or_default())?;
     let without = |names: &[&str]| {
         let mut command = DocumentBuilder::new();
         command.extend(object.iter().filter(|it| names.iter().all(|name| it.0 != *name)));
@@ -143,7 +177,16 @@ async fn command(call: &Call<'_>, Entry { namespace, object, uuid, .. }: Entry<'
         b"renameCollection" => {
             let mut command = without(&["dropTarget", "stayTemp"]);
             command.append("dropTarget", object.get("dropTarget").is_some_and(|it| it.is_truthy()));
-            call.nested("admin", command, collections::rename).await
+            match call.nested("admin", command, collections::rename).await {
+                Err(DocumentError::Failed(error)) if error.code == Code::NAMESPACE_NOT_FOUND => {
+                    let message = format!(
+                        "the entries that have filled {} are missing, so its rename cannot be replayed",
+                        subject.as_str().unwrap_or_default()
+                    );
+                    return Err(Error::new(error.code, message).into());
+                }
+                renamed => renamed,
+            }
         }
         b"startIndexBuild" | b"abortIndexBuild" => return Ok(()),
         _ => Err(Error::unsupported(format!("the command {name} in an oplog")).into()),

@@ -15,8 +15,6 @@ use millpond_shard::Statement;
 
 /// The measurements of several buckets are written together, up to this size.
 const WRITE_BYTES: usize = 1 << 20;
-/// How much larger than a compressed bucket its measurements are taken to be.
-const EXPANSION: usize = 128;
 
 /// Returns the time series whose buckets have this name.
 pub(super) fn series_of(buckets: &Namespace) -> Option<Namespace> {
@@ -24,7 +22,7 @@ pub(super) fn series_of(buckets: &Namespace) -> Option<Namespace> {
 }
 
 /// Returns the option `timeseries` of a collection, if it has that.
-async fn option_of(call: &Call<'_>, series: &Namespace) -> Result<Option<Document>> {
+pub(super) async fn option_of(call: &Call<'_>, series: &Namespace) -> Result<Option<Document>> {
     let options = call.documents().metadata().collection(series).await?.map(|it| options_of(&it));
     Ok(options.and_then(|it| {
         it.get("timeseries").and_then(ValueRef::as_document).map(DocumentRef::to_document)
@@ -53,7 +51,8 @@ pub(super) async fn insert(call: &Call<'_>, series: &Namespace, writes: Writes) 
     let (count, mut statements, mut bytes) = (writes.operations.len(), Vec::new(), 0);
     for (number, operation) in (1..).zip(writes.operations) {
         let Statement::Insert(packed) = operation.statement else { continue };
-        let (option, work) = (option.clone(), EXPANSION * packed.byte_len());
+        // A short bucket can have many measurements.
+        let (option, work) = (option.clone(), usize::MAX);
         let unpack = move || bucket::unpack(packed.view(), option.view());
         for measurement in compute(call.rt(), work, unpack).await?? {
             bytes += measurement.byte_len();

@@ -214,6 +214,13 @@ impl<'a> Call<'a> {
         let Self { frontend, conn, .. } = self;
         match operation {
             _ if !frontend.core.config.security.authorize => true,
+            // A runner obeys these documents, with its own rights here and at the source.
+            _ if namespace.as_str().starts_with("config.migration")
+                && !matches!(operation, Operation::Read | Operation::Describe)
+                && !frontend.may_cluster(conn, Operation::Alter) =>
+            {
+                false
+            }
             Operation::Create => frontend.may_create(conn, &namespace.topic()),
             // As in MongoDB, a monitor of the cluster reads the profile of each database.
             Operation::DescribeConfigs

@@ -110,6 +110,7 @@ async fn run(call: &Call<'_>, row: &Row, envelope: &mut Envelope) -> Result {
         return Err(DocumentError::Unavailable { why, maybe_applied: false });
     }
     authorize(call, row.right)?;
+    millpond_shard::time::check_not_late(call.common.not_after_ms, || core.cluster_time().ms())?;
     if core.config.mongo.test_commands {
         Box::pin(fail_point::inject(call, row.names, envelope)).await?;
     }

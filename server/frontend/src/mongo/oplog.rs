@@ -14,7 +14,7 @@ use millpond_query::{Code, pipeline::Find};
 use millpond_resources::Activity;
 use millpond_router::{DocumentError, Query, ReadOptions};
 use millpond_shard::CommitTime;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 pub(super) const OPLOG: &str = "local.oplog.rs";
 /// How far back a read without a lower bound tries to begin, in seconds. The first is the default
@@ -29,6 +29,9 @@ pub(super) async fn find(call: &Call<'_>, oplog: &Namespace, find: read::Find) -
     let is_by_time = order.len() <= 1 && order.iter().all(|it| it.0 == "$natural" || it.0 == "ts");
     ensure!(is_by_time, Code::BAD_VALUE, "the oplog can be sorted only by $natural or ts");
     let reader = Reader { call, oplog, bound: lower_bound(find.filter.view()) };
+    if !cursor.is_tailable && find.filter.iter().all(|it| it.0 == "ts") {
+        reader.check_no_restore()?;
+    }
     if order.first().and_then(|it| it.1.as_f64()).is_some_and(|it| it < 0.0) {
         return reader.newest(find, cursor).await;
     }
@@ -70,10 +73,30 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    /// Fails for the reads of a dump that overlaps a restore, whose documents have no entries.
+    fn check_no_restore(&self) -> Result<()> {
+        let since_ms = self.bound.map_or(i64::MAX, |it| CommitTime::from(it).ms());
+        let catalog = self.call.frontend.core.catalog.borrow();
+        ensure!(
+            catalog.restore().is_none_or(|it| !it.is_running() && it.started_ms < since_ms),
+            Code::CHANGE_STREAM_HISTORY_LOST,
+            "the oplog lacks the documents of a restore: begin after its end"
+        );
+        Ok(())
+    }
+
     /// Returns the times at which a read may begin, the earliest first.
     fn starts(&self) -> Vec<Timestamp> {
         let now_ms = self.call.frontend.core.cluster_time().ms();
-        let by_age = || AGES_S.map(|age| CommitTime::from_ms(now_ms - 1000 * age).into()).into();
+        let by_age = || {
+            // The history may begin where the last purged collection has ended.
+            let catalog = self.call.frontend.core.catalog.borrow();
+            let purged =
+                catalog.departures_after(0).filter(|it| catalog.partition_of(it.1.group).is_none());
+            let ends = purged.map(|it| CommitTime(it.1.time).next());
+            let times = AGES_S.map(|age| CommitTime::from_ms(now_ms - 1000 * age)).into_iter();
+            BTreeSet::from_iter(times.chain(ends.max())).into_iter().map(Into::into).collect()
+        };
         self.bound.map_or_else(by_age, |bound| vec![bound])
     }
 

@@ -73,6 +73,14 @@ async fn plan_internal(
             millpond_query::Error::unsupported("another read of the oplog than find").into()
         );
     } else if let Some(documents) = user_dumps::documents(call, namespace).await? {
+        let is_output = |it: millpond_bson::ValueRef<'_>| {
+            it.as_document().is_some_and(|it| it.contains_key("$out") || it.contains_key("$merge"))
+        };
+        ensure!(
+            !stages.iter().any(is_output),
+            Code::COMMAND_NOT_SUPPORTED,
+            "{namespace} cannot be copied by a pipeline"
+        );
         Some(queries.aggregate_list(namespace.database(), stages.view(), documents.into()).await?)
     } else {
         buckets::plan(call, namespace, stages.view()).await?

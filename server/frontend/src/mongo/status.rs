@@ -132,6 +132,12 @@ pub(super) async fn server_status(call: &Call<'_>) -> Result {
         "storageEngine": {"name": "millpond", "persistent": true, "readOnly": false},
     };
     let options = call.request.body();
+    if call.frontend.core.config.mongo.replica_set.is_some() {
+        let (is_primary, role) = super::replica_set::role(call).await?;
+        reply.document("repl", |all| {
+            all.append("isWritablePrimary", is_primary).append_all(&role);
+        });
+    }
     reply.extend(sections.iter().filter(|it| options.get(it.0).is_none_or(|on| on.is_truthy())));
     Ok(reply.into())
 }

@@ -162,6 +162,7 @@ async fn execute_runs(
             keep_empty_timestamps,
             retry_id,
             first_statement,
+            not_after_ms: call.common.not_after_ms,
             ..millpond_shard::Write::default()
         };
         // Waiting for a pool while holding its memory could deadlock.

@@ -17,34 +17,56 @@ use std::collections::VecDeque;
 
 /// The bytes of an ObjectId that differences apply to, the least significant first.
 const ID_BYTES: [usize; 7] = [11, 3, 10, 2, 9, 1, 0];
+/// A field of a model takes two bytes or more, and its state less than 256.
+const STEPS_PER_MODEL_BYTE: usize = 4;
 
 fn damaged() -> millpond_query::Error {
     invalid("a compressed column is damaged")
 }
 
+/// What is left of a column, and of the work that its bucket may cause.
+struct Input<'a> {
+    bytes: &'a [u8],
+    steps: &'a mut usize,
+}
+
+impl Input<'_> {
+    /// Counts values, skipped or not. A word of eight bytes can stand for 1,920 of them.
+    fn spend(&mut self, steps: usize) -> Result<()> {
+        *self.steps =
+            self.steps.checked_sub(steps).ok_or_else(|| invalid("it has too many values"))?;
+        Ok(())
+    }
+}
+
 /// Calls `add` with the position and the value of each element that the column does not skip.
+/// Takes its work from `steps`, each of which may hold 32 bytes of memory.
 pub(super) fn decode(
-    mut input: &[u8],
+    bytes: &[u8],
+    steps: &mut usize,
     add: &mut dyn FnMut(usize, ValueRef<'_>) -> Result<()>,
 ) -> Result<()> {
+    let mut input = Input { bytes, steps };
     let (mut plain, mut positions) = (Leaf::default(), 0..MEASUREMENTS_MAX);
     let mut emit = |value: Option<&Value>| {
         let position = positions.next().ok_or_else(damaged)?;
         value.map_or(Ok(()), |value| add(position, value.view()))
     };
     loop {
-        match (plain.differences.is_empty(), input.first()) {
+        match (plain.differences.is_empty(), input.bytes.first()) {
             (true, Some(0)) => return Ok(()),
             (true, Some(&control @ 0xf0..=0xf2)) => {
-                let length = input.get(1..).and_then(length_of).ok_or_else(damaged)?;
-                let model = Document::from_bytes(take(&mut input, 1 + length)?[1..].to_vec())?;
+                let length = input.bytes.get(1..).and_then(length_of).ok_or_else(damaged)?;
+                input.spend(length.saturating_mul(STEPS_PER_MODEL_BYTE))?;
+                let model =
+                    Document::from_bytes(take(&mut input.bytes, 1 + length)?[1..].to_vec())?;
                 let mut root = Branch::of(model.view(), control == 0xf2, control != 0xf0);
                 plain = Leaf::default();
-                while !root.is_exhausted().ok_or_else(damaged)? || input.first() != Some(&0) {
+                while !root.is_exhausted().ok_or_else(damaged)? || input.bytes.first() != Some(&0) {
                     plain.last = root.next(&mut input)?;
                     emit(plain.last.as_ref())?;
                 }
-                take(&mut input, 1)?;
+                take(&mut input.bytes, 1)?;
             }
             _ => emit(plain.next(&mut input)?)?,
         }
@@ -94,7 +116,8 @@ impl Branch {
     }
 
     /// Returns the next value; `None` if all its leaves are skipped.
-    fn next(&mut self, input: &mut &[u8]) -> Result<Option<Value>> {
+    fn next(&mut self, input: &mut Input<'_>) -> Result<Option<Value>> {
+        input.spend(1)?;
         let mut fields = DocumentBuilder::new();
         for (name, field) in &mut self.fields {
             match field {
@@ -127,34 +150,32 @@ struct Leaf {
 }
 
 impl Leaf {
-    fn next(&mut self, input: &mut &[u8]) -> Result<Option<&Value>> {
+    fn next(&mut self, input: &mut Input<'_>) -> Result<Option<&Value>> {
         if self.differences.is_empty() {
-            match *input.first().ok_or_else(damaged)? {
+            match *input.bytes.first().ok_or_else(damaged)? {
                 control @ 0x80..=0xdf => self.load(control, input)?,
                 _ => {
-                    *self = Self { last: Some(literal(input)?), ..Self::default() };
+                    *self = Self { last: Some(literal(&mut input.bytes)?), ..Self::default() };
                     return Ok(self.last.as_ref());
                 }
             }
         }
-        let (Some(zigzag), Some(last)) =
-            (self.differences.pop_front().flatten(), self.last.clone())
-        else {
-            return Ok(None);
-        };
+        let Some(zigzag) = self.differences.pop_front().flatten() else { return Ok(None) };
+        let Some(last) = self.last.take() else { return Ok(None) };
         let difference = (zigzag >> 1) as i128 ^ -((zigzag & 1) as i128);
         self.last = Some(self.apply(&last, difference).ok_or_else(damaged)?);
         Ok(self.last.as_ref())
     }
 
-    fn load(&mut self, control: u8, input: &mut &[u8]) -> Result<()> {
-        let words = &take(input, 1 + 8 * (usize::from(control & 15) + 1))?[1..];
+    fn load(&mut self, control: u8, input: &mut Input<'_>) -> Result<()> {
+        let words = &take(&mut input.bytes, 1 + 8 * (usize::from(control & 15) + 1))?[1..];
         for word in words.as_chunks::<8>().0 {
             let repeated = self.repeated.unwrap_or(Some(0));
             unpack_word(u64::from_le_bytes(*word), repeated, &mut self.differences)
                 .ok_or_else(damaged)?;
             self.repeated = self.differences.back().copied();
         }
+        input.spend(self.differences.len())?;
         self.scale =
             usize::from(control >> 4).checked_sub(9).map(|it| [1.0, 10.0, 100.0, 1e4, 1e8][it]);
         if let Some(Value::Double(last)) = self.last {
@@ -271,7 +292,7 @@ mod tests {
 
     fn values(column: &[u8]) -> Result<Vec<(usize, Value)>> {
         let mut all = Vec::new();
-        decode(column, &mut |position, value| {
+        decode(column, &mut 10_000, &mut |position, value| {
             all.push((position, value.to_value()));
             Ok(())
         })?;
@@ -287,6 +308,16 @@ mod tests {
     #[test]
     fn differences_apply_across_a_skip() {
         assert_eq!(values(&column()), Ok(vec![(0, 7.into()), (1, 9.into()), (3, 8.into())]));
+    }
+
+    #[test]
+    fn runs_are_limited_by_the_steps() {
+        let runs = |count: u8| {
+            let words = 0xff_u64.to_le_bytes().repeat(count.into());
+            values(&[&[0x10, 0, 7, 0, 0, 0, 0x7f + count][..], &words, &[0]].concat())
+        };
+        assert_eq!(runs(5).map(|it| it.len()), Ok(1 + 5 * 1920));
+        assert!(runs(6).is_err());
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! `applyOps`, and the entries of MongoDB's oplog that it takes.
 
 use crate::{
-    Request, ensure,
+    Request,
     fields::{Field, Fields, Flag, Ignored, read_fields, refuse},
 };
 use millpond_bson::{
@@ -83,6 +83,16 @@ fn invalid_diff() -> Error {
 ///   of an array:   {a: true, l: length, uINDEX: value, sINDEX: diff}
 /// ```
 pub fn apply_diff(old: DocumentRef<'_>, diff: DocumentRef<'_>) -> Result<Document> {
+    apply_to_document(old, diff, DOCUMENT_BYTES_MAX)
+}
+
+/// Returns the bytes that are left of `room`. A short diff can lengthen many arrays.
+fn left_of(room: usize, used: usize) -> Result<usize> {
+    let too_large = || Error::new(Code::BSON_OBJECT_TOO_LARGE, "the document would be too large");
+    room.checked_sub(used).ok_or_else(too_large)
+}
+
+fn apply_to_document(old: DocumentRef<'_>, diff: DocumentRef<'_>, room: usize) -> Result<Document> {
     let section = |name| {
         let fields = diff.get(name).map_or(Some(DocumentRef::default()), ValueRef::as_document);
         let fields = fields.ok_or_else(invalid_diff)?;
@@ -97,11 +107,11 @@ pub fn apply_diff(old: DocumentRef<'_>, diff: DocumentRef<'_>) -> Result<Documen
         diff.iter().filter_map(|(name, diff)| Some((name.as_bytes().strip_prefix(b"s")?, diff)));
     let (nested, mut new) = (BTreeMap::from_iter(nested), DocumentBuilder::new());
     for (name, value) in old {
-        let key = name.as_bytes();
+        let (key, room) = (name.as_bytes(), left_of(room, new.byte_len())?);
         match (updated.remove(key), nested.get(key)) {
             _ if deleted.contains_key(key) || appended.contains_key(key) => &mut new,
             (Some(value), _) => new.append(name, value),
-            (None, Some(diff)) => new.append(name, apply_to_value(value, *diff)?),
+            (None, Some(diff)) => new.append(name, apply_to_value(value, *diff, room)?),
             (None, None) => new.append(name, value),
         };
     }
@@ -109,16 +119,16 @@ pub fn apply_diff(old: DocumentRef<'_>, diff: DocumentRef<'_>) -> Result<Documen
     Ok(new.finish())
 }
 
-fn apply_to_value(old: ValueRef<'_>, diff: ValueRef<'_>) -> Result<Value> {
+fn apply_to_value(old: ValueRef<'_>, diff: ValueRef<'_>, room: usize) -> Result<Value> {
     let diff = diff.as_document().ok_or_else(invalid_diff)?;
     Ok(match (old, diff.contains_key("a")) {
-        (ValueRef::Document(old), false) => apply_diff(old, diff)?.into(),
-        (ValueRef::Array(old), true) => apply_to_array(old, diff)?,
+        (ValueRef::Document(old), false) => apply_to_document(old, diff, room)?.into(),
+        (ValueRef::Array(old), true) => apply_to_array(old, diff, room)?,
         _ => old.to_value(),
     })
 }
 
-fn apply_to_array(old: ArrayRef<'_>, diff: DocumentRef<'_>) -> Result<Value> {
+fn apply_to_array(old: ArrayRef<'_>, diff: DocumentRef<'_>, room: usize) -> Result<Value> {
     let mut changes = BTreeMap::new();
     for (name, change) in diff.iter().filter(|it| it.0 != "a" && it.0 != "l") {
         let (kind, index) = name.as_bytes().split_first().ok_or_else(invalid_diff)?;
@@ -129,15 +139,11 @@ fn apply_to_array(old: ArrayRef<'_>, diff: DocumentRef<'_>) -> Result<Value> {
     let length = diff.get("l").map(|it| it.as_i64().and_then(|it| usize::try_from(it).ok()));
     let (mut old, mut new) = (old.iter(), ArrayBuilder::new());
     for index in 0..length.unwrap_or(Some(needed)).ok_or_else(invalid_diff)? {
-        ensure!(
-            new.byte_len() <= DOCUMENT_BYTES_MAX,
-            Code::BSON_OBJECT_TOO_LARGE,
-            "an array is too long"
-        );
+        let room = left_of(room, new.byte_len())?;
         let value = old.next().unwrap_or(ValueRef::Null);
         match changes.get(&index) {
             Some((true, value)) => new.push(*value),
-            Some((false, diff)) => new.push(apply_to_value(value, *diff)?),
+            Some((false, diff)) => new.push(apply_to_value(value, *diff, room)?),
             None => new.push(value),
         };
     }

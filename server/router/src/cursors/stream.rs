@@ -96,6 +96,7 @@ impl Stream {
             merge.aim_at(now);
         }
         merge.reports_creations = options.oplog.is_some();
+        merge.skips_purged = options.skips_purged;
         let has_notices = options.is_expanded() && options.oplog.is_none();
         let roster = Roster::open(coverage, has_notices, catalog, &mut merge)?;
         let mut this = Self {

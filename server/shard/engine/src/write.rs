@@ -39,6 +39,7 @@ use millpond_shard::{
     record::{Change, ChangeKind, Origin},
     session::{Executed, History},
     state::State,
+    time::check_not_late,
     transaction::{Joined, Membership},
 };
 
@@ -572,6 +573,7 @@ impl<'a> Writer<'a> {
         let shard = self.shard;
         shard.check_open()?;
         versions::check_writable(shard)?;
+        check_not_late(self.write.not_after_ms, || shard.now().ms())?;
         if shard.life.ids.as_ref().is_some_and(|keys| !keys.contains(&change.key)) {
             let message = "an upsert in a split collection must not compute a random _id";
             return Err(Error::new(Code::SHARD_KEY_NOT_FOUND, message).into());

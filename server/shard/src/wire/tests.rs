@@ -91,6 +91,7 @@ fn requests_round_trip() {
     let write = Write {
         keep_empty_timestamps: true,
         now_ms: Some(3),
+        not_after_ms: Some(4),
         statements: vec![Statement::Insert(doc! { "_id": 1 }), modify.into()],
         retry_id: Some(TransactionId { session: SessionId::default(), number: 7 }),
         ..Write::default()

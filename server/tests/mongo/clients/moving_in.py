@@ -3,15 +3,19 @@
     moving_in.py PROGRAM PORT GUIDE
 """
 
+import datetime
 import json
 import os
 import subprocess
 import sys
 import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from launcher import Server
 from pymongo import CursorType, MongoClient
+from pymongo.errors import OperationFailure
 from support import fails
 from waiting import until
 
@@ -54,6 +58,54 @@ def oplog_is_read_and_tailed(client):
     inner = {"$v": 2, "diff": {"slist": {"a": True, "u3": 4, "s1": {"d": {"a": False}}}}}
     client.admin.command("applyOps", [{"op": "u", "ns": "log.notes", "o2": {"_id": 2}, "o": it} for it in [diff, inner]])
     assert notes.find_one(2) == {"_id": 2, "list": [1, {}, None, 4]}
+
+
+def entries_are_replayed_or_refused(db):
+    def apply(op, name, o, **fields):
+        db.client.admin.command("applyOps", [{"op": op, "ns": f"{db.name}.{name}", "o": o} | fields])
+
+    db.create_collection("series", timeseries={"timeField": "t"})
+    measurement = {"_id": 1, "t": datetime.datetime(2020, 1, 1)}
+    lookalike = {"_id": 1, "$v": 2, "diff": {}} | {f"a{n}": [] for n in range(190)}
+    for name, document in [("series", measurement), ("wide", lookalike)]:
+        for op in "iiu":
+            apply(op, name, document, o2={"_id": 1})
+        assert list(db[name].find()) == [document]
+    with fails(10334):
+        apply("u", "wide", {"$v": 2, "diff": {f"sa{n}": {"a": True, "l": 1_500_000} for n in range(190)}}, o2={"_id": 1})
+    with fails(115):
+        apply("i", "system.buckets.series", {"_id": 1})
+    with fails(26):
+        apply("c", "$cmd", {"renameCollection": f"{db.name}.tmp.1", "to": f"{db.name}.wide", "dropTarget": True})
+
+
+def late_writes_have_no_effect(db):
+    now_ms = lambda: int(time.time() * 1000)
+    db.command("insert", "late", documents=[{"_id": 1}], notAfterMS=now_ms() + 600_000)
+    with fails(262):
+        db.command("drop", "late", notAfterMS=now_ms() - 1000)
+    # This one begins in time, and waits at the shard.
+    with db.client.start_session() as session, ThreadPoolExecutor() as pool:
+        with session.start_transaction():
+            db.late.update_one({"_id": 1}, {"$set": {"n": 1}}, session=session)
+            limit = now_ms() + 1000
+            late = pool.submit(db.command, "delete", "late", deletes=[{"q": {"_id": 1}, "limit": 1}], notAfterMS=limit)
+            until(lambda: now_ms() > limit)
+        assert (late.exception() or OperationFailure("", late.result()["writeErrors"][0]["code"])).code == 262
+    assert db.late.find_one() == {"_id": 1, "n": 1}
+
+
+def purged_collections_can_be_skipped(db):
+    with db.watch() as stream:
+        start = stream.resume_token
+    db.gone.insert_one({})
+    db.gone.drop()
+    db.command("purgeCollection", "gone")
+    db.kept.insert_one({})
+    with fails(286):
+        db.watch(resume_after=start).next()
+    with db.watch([{"$changeStreamSkipPurged": {}}], resume_after=start) as stream:
+        assert [stream.next()["operationType"] for _ in range(2)] == ["drop", "insert"]
 
 
 def large_events_are_split(db):
@@ -139,6 +191,7 @@ def users_belong_to_their_databases(server):
         lambda: shop.blog.command("dropUser", "app"),
         lambda: shop.admin.system.users.find_one(),
         lambda: shop.local["oplog.rs"].find_one(),
+        lambda: login("restorer", "restorer", "admin").config.migrations.insert_one({}),
         lambda: shop.admin.command("applyOps", [{"op": "i", "ns": "shop.orders", "o": {"_id": 9}}]),
     ]:
         with fails(UNAUTHORIZED):
@@ -159,6 +212,9 @@ def users_belong_to_their_databases(server):
 with tempfile.TemporaryDirectory() as directory:
     with Server(PROGRAM, directory, PORT) as server, MongoClient(server.address) as client:
         oplog_is_read_and_tailed(client)
+        entries_are_replayed_or_refused(client.test)
+        late_writes_have_no_effect(client.test)
+        purged_collections_can_be_skipped(client.test)
         large_events_are_split(client.test)
         transactions_create_collections_and_indexes(client.test)
         text_index_is_unique_by_term_and_score(client.test)

@@ -100,7 +100,7 @@ def missing_features_are_refused():
     with fails(115):
         shop.command("create", "refused", encryptedFields={"fields": []})
     with fails(263), client.start_session() as session, session.start_transaction():
-        shop.create_collection("refused", session=session)
+        shop.drop_collection("refused", session=session)
     with fails(59):
         client.admin.command("configureFailPoint", "failCommand", mode="off")
     assert "refused" not in shop.list_collection_names()

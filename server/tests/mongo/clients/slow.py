@@ -98,7 +98,7 @@ def commands_report_their_work(db):
     ]:
         (entry,) = profiled(db, action)
         assert work(entry) == expected and entry | results == entry, (expected, entry)
-    assert entry["command"]["deletes"][0]["q"] == {"a": 2} and entry["queryShape"]["q"] == {"a": "?number"}
+    assert entry["command"]["q"] == {"a": 2} and entry["queryShape"]["q"] == {"a": "?number"}
 
 
 def the_profile_is_a_bounded_collection(db):

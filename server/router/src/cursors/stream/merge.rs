@@ -63,6 +63,8 @@ pub(super) struct Merge {
     goal: CommitTime,
     /// Whether `create` precedes the first event of a collection, as an oplog needs it.
     pub(super) reports_creations: bool,
+    /// Whether the unread changes of a collection may be gone with it.
+    pub(super) skips_purged: bool,
 }
 
 impl Tenure {
@@ -127,6 +129,7 @@ impl Merge {
             horizon,
             goal,
             reports_creations: false,
+            skips_purged: false,
         }
     }
 
@@ -189,6 +192,10 @@ impl Merge {
         let mut finished = Vec::new();
         for (id, tenure) in &mut self.tenures {
             let mut feeds = by_tenure.remove(id).unwrap_or_default();
+            if self.skips_purged && catalog.partition_of(tenure.group).is_none() {
+                feeds.clear();
+                tenure.after = tenure.until;
+            }
             tenure
                 .follow(*id, catalog, &mut feeds)
                 .ok_or_else(|| Arc::clone(&tenure.collection))?;

@@ -52,6 +52,16 @@ pub(super) fn entry(event: &Event, token: &ResumeToken) -> Document {
                 "create" => {
                     let mut create = DocumentBuilder::new();
                     create.append("create", name).append_all(&description);
+                    // MongoDB would give this index no collation.
+                    let index =
+                        |it| doc! {"v": 2, "key": {"_id": 1}, "name": "_id_", "collation": it};
+                    let is_plain = ["clusteredIndex", "timeseries"]
+                        .iter()
+                        .all(|it| !description.contains_key(it));
+                    create.append_some(
+                        "idIndex",
+                        description.get("collation").filter(|_| is_plain).map(index),
+                    );
                     create.finish()
                 }
                 "rename" => {

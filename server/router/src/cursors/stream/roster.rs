@@ -203,7 +203,7 @@ impl Roster {
         let &Departure { ref namespace, uuid, topic_id, group, .. } = departure;
         let until = CommitTime(departure.time);
         let is_wanted = until >= self.since && self.coverage.contains(namespace);
-        if is_wanted && !departure.is_exact {
+        if is_wanted && !departure.is_exact && !merge.skips_purged {
             let why = format!("{namespace} was dropped while one of its shards was unavailable");
             return Err(history_lost(&why));
         } else if is_wanted && !self.known.contains_key(&topic_id) {
@@ -215,7 +215,7 @@ impl Roster {
                         Arrival { topic_id, group, collection, renamed, since: self.since };
                     self.arrive(arrival, catalog, merge);
                 }
-                None if until > self.since => return Err(purged(namespace)),
+                None if until > self.since && !merge.skips_purged => return Err(purged(namespace)),
                 None => {}
             }
         }
