@@ -34,9 +34,18 @@ impl Error {
         Self { message: format!("{subject}: {}", self.message), ..self }
     }
 
+    pub(crate) fn advise(self, advice: &str) -> Self {
+        Self { advice: advice.into(), ..self }
+    }
+
     pub(crate) fn is(&self, code: i32) -> bool {
         self.code == Some(code)
     }
+}
+
+/// Turns a refusal into `None`, and keeps a failure that another attempt may cure.
+pub(crate) fn unless_refused<T>(result: Result<T>) -> Result<Option<T>> {
+    result.map(Some).or_else(|error| if error.is_transient { Err(error) } else { Ok(None) })
 }
 
 impl fmt::Display for Error {

@@ -37,8 +37,7 @@ async fn migrate(job: &Job) -> Result {
     let client = runner::connect(&job.cluster).await?;
     match &job.source {
         Source::MongoDb { uri, is_reverse, restarts } => {
-            let direction = mongo::Direction::of(*is_reverse);
-            let migration = mongo::Mongo::new(job, uri, direction, *restarts).await?;
+            let migration = mongo::Mongo::new(job, uri, *is_reverse, *restarts).await?;
             runner::run(job, client, &migration).await
         }
         Source::Kafka { brokers, config } => {

@@ -22,15 +22,13 @@ mod session;
 mod shape;
 mod users;
 
-pub(crate) use server::Direction;
-
 use crate::{
     error::{Error, Result},
     runner::{Findings, Kind, Runner},
 };
 use checkpoint::Checkpoint;
 use millpond_migration::{Job, Migration, Phase};
-use server::{Server, Sides};
+use server::{Direction, Server, Sides};
 use session::Session;
 use std::cell::Cell;
 
@@ -49,9 +47,10 @@ impl Mongo {
     pub(crate) async fn new(
         job: &Job,
         uri: &str,
-        direction: Direction,
+        is_reverse: bool,
         restarts: bool,
     ) -> Result<Self> {
+        let direction = if is_reverse { Direction::Reverse } else { Direction::Forward };
         let (mongodb, address) = Server::mongodb(uri).await?;
         let (millpond, forward_name) = (Server::millpond(&job.cluster).await?, job.name.clone());
         Ok(Self { mongodb, millpond, address, direction, forward_name, restarts: restarts.into() })
@@ -63,6 +62,10 @@ impl Mongo {
             Direction::Reverse => (&self.millpond, &self.mongodb),
         };
         Sides { source, target, direction: self.direction, runner }
+    }
+
+    fn reverse_name(&self) -> String {
+        format!("{}-reverse", self.forward_name)
     }
 
     /// Returns the checkpoint with which the way back begins: the state at the cut-over.
@@ -82,7 +85,7 @@ impl Mongo {
 impl Kind for Mongo {
     fn describe(&self, job: &Job) -> Migration {
         let is_reverse = self.direction == Direction::Reverse;
-        let name = if is_reverse { format!("{}-reverse", job.name) } else { job.name.clone() };
+        let name = if is_reverse { self.reverse_name() } else { job.name.clone() };
         let (source, selection) = (self.address.clone(), job.selection.clone());
         Migration { name, source, is_reverse, selection, ..Migration::default() }
     }
@@ -92,13 +95,21 @@ impl Kind for Mongo {
             return check::check(self.sides(runner)).await;
         }
         let summary = format!("{} collections", self.reversed(runner).await?.collections.len());
-        Ok(Findings { summary, ..Findings::default() })
+        let errors = Vec::from_iter(check::check_way_back(&self.mongodb).await?);
+        Ok(Findings { summary, errors, ..Findings::default() })
     }
 
     async fn run(&self, runner: &Runner) -> Result {
         let mut checkpoint = match (runner.load().await?, self.direction) {
-            (Some(checkpoint), _) => checkpoint,
-            (None, Direction::Forward) => Checkpoint::default(),
+            (Some(checkpoint), Direction::Forward) => {
+                self.millpond.await_late_writes().await;
+                checkpoint
+            }
+            (Some(checkpoint), Direction::Reverse) => checkpoint,
+            // The way back of an earlier move says nothing about this one.
+            (None, Direction::Forward) => {
+                runner.forget(&self.reverse_name()).await.map(|()| Checkpoint::default())?
+            }
             (None, Direction::Reverse) => self.reversed(runner).await?,
         };
         if self.restarts.get() {
@@ -107,6 +118,11 @@ impl Kind for Mongo {
             self.restarts.set(false);
         }
         let mut session = Session::open(self.sides(runner), checkpoint).await?;
-        cutover::follow_until_cutover(&mut session).await
+        cutover::follow_until_cutover(&mut session).await?;
+        if self.direction == Direction::Reverse {
+            // Its record would go on sending clients to Millpond.
+            runner.forget(&self.forward_name).await?;
+        }
+        Ok(())
     }
 }

@@ -70,6 +70,8 @@ pub(crate) struct Runner {
     lease_end: Cell<Instant>,
     /// When this process began with the phase, and how much was done then.
     phase_start: Cell<Option<(Phase, Instant, i64)>>,
+    /// That of the last checkpoint that was loaded or sent.
+    version: Cell<i64>,
 }
 
 pub(crate) async fn connect(cluster: &Cluster) -> Result<Client> {
@@ -86,7 +88,12 @@ pub(crate) async fn connect(cluster: &Cluster) -> Result<Client> {
     if let Some((user, password)) = &cluster.login {
         builder = builder.user(user, password);
     }
-    Ok(builder.api_timeout(Duration::from_secs(30)).connect().await?)
+    // A request soon tries another node if one is paused.
+    Ok(builder
+        .request_timeout(Duration::from_secs(8))
+        .api_timeout(Duration::from_secs(30))
+        .connect()
+        .await?)
 }
 
 pub(crate) fn now_ms() -> i64 {
@@ -102,14 +109,21 @@ pub(crate) async fn run(job: &Job, client: Client, kind: &impl Kind) -> Result {
         if found.source != wanted.source {
             let message = format!("the migration {} is with {}", found.name, found.source);
             return Err(Error::fatal(message, "give that address, or choose another --name"));
-        } else if found.status.phase == Phase::Done {
-            runner.terminal.note(&format!("{} has already cut over", found.name));
+        }
+        let is_done = found.status.phase == Phase::Done;
+        let continued = found.selection.continued(&runner.selection);
+        runner.selection =
+            continued.filter(|it| !is_done || *it == found.selection).ok_or_else(|| {
+                let message = format!("the migration {} has another selection", found.name);
+                Error::fatal(message, "repeat its --include, or choose another --name")
+            })?;
+        if is_done {
+            let name = &found.name;
+            runner.terminal.note(&format!("{name} has already cut over; for another move, `millpond migrate forget {name}` first"));
             return Ok(());
-        } else if runner.selection == Selection::default() {
-            runner.selection = found.selection.clone();
         }
     }
-    if found.is_none() || job.only_checks {
+    if found.as_ref().is_none_or(|it| it.selection != runner.selection) || job.only_checks {
         runner.check(kind).await?;
     }
     match found {
@@ -124,6 +138,13 @@ pub(crate) async fn run(job: &Job, client: Client, kind: &impl Kind) -> Result {
     runner.finish(result).await
 }
 
+fn taken(name: &str) -> Error {
+    Error::fatal(
+        format!("another process runs the migration {name}"),
+        "see `millpond migrate status`",
+    )
+}
+
 impl Runner {
     fn new(job: &Job, client: Client, migration: &Migration) -> Self {
         Self {
@@ -136,6 +157,7 @@ impl Runner {
             requests: Cell::default(),
             lease_end: Cell::new(Instant::now()),
             phase_start: Cell::default(),
+            version: Cell::default(),
         }
     }
 
@@ -171,7 +193,19 @@ impl Runner {
         self.checkpoints().delete_one(doc! {"_id": &self.name}).await?;
         let status = Status { time_ms: now_ms(), ..self.status.borrow().clone() };
         let (runner, selection) = (self.id.clone(), self.selection.clone());
-        self.records().insert_one(Migration { runner, status, selection, ..migration }).await?;
+        let new = Migration { runner, status, selection, ..migration };
+        match self.records().insert_one(new).await {
+            Err(_) if self.record_of(&self.name).await?.is_some() => Err(taken(&self.name)),
+            inserted => Ok(inserted.map(drop)?),
+        }
+    }
+
+    /// Deletes another migration, if that is done.
+    pub(crate) async fn forget(&self, name: &str) -> Result {
+        if self.record_of(name).await?.is_some_and(|it| it.status.phase == Phase::Done) {
+            self.checkpoints().delete_one(doc! {"_id": name}).await?;
+            self.records().delete_one(doc! {"_id": name}).await?;
+        }
         Ok(())
     }
 
@@ -186,8 +220,7 @@ impl Runner {
         let fields =
             doc! {"runner": &self.id, "selection": bson::serialize_to_bson(&self.selection)?};
         if self.records().find_one_and_update(unchanged, doc! {"$set": fields}).await?.is_none() {
-            let message = format!("another process runs the migration {name}");
-            return Err(Error::fatal(message, "see `millpond migrate status`"));
+            return Err(taken(&name));
         }
         self.terminal.note(&format!("continuing the migration {name}"));
         self.status.replace(Status { problem: None, ..status });
@@ -221,11 +254,11 @@ impl Runner {
 
     /// Writes the status, reads the requests, and renews the lease.
     async fn report(&self) -> Result {
-        self.report_as(&self.id).await
+        self.report_as(&self.id, now_ms()).await
     }
 
-    async fn report_as(&self, runner: &str) -> Result {
-        self.status.borrow_mut().time_ms = now_ms();
+    async fn report_as(&self, runner: &str, time_ms: i64) -> Result {
+        self.status.borrow_mut().time_ms = time_ms;
         let (sent, status) = (Instant::now(), bson::serialize_to_bson(&*self.status.borrow())?);
         let (mine, records) = (doc! {"_id": &self.name, "runner": &self.id}, self.records());
         let update = doc! {"$set": {"status": status, "runner": runner}};
@@ -246,7 +279,7 @@ impl Runner {
             }
             Err(error) => self.update(|it| it.problem = Some(error.to_string())),
         }
-        let reported = self.report_as("").await;
+        let reported = self.report_as("", if result.is_ok() { now_ms() } else { 0 }).await;
         result.and(reported).inspect(|()| self.terminal.progress(&self.status.borrow()))
     }
 
@@ -288,11 +321,11 @@ impl Runner {
         (requests.last > served).then_some(Request { number: requests.last, cutover })
     }
 
-    /// Ends a request. `refusal` is the reason why its cut-over has not happened.
+    /// Ends a request. `refusal` is the reason why it has failed.
     pub(crate) async fn serve(&self, request: Request, refusal: Option<Error>) -> Result {
-        self.update(|it| it.served = request.number);
+        self.update(|it| (it.served, it.refusal) = (request.number, None));
         if let Some(refusal) = refusal {
-            self.terminal.note(&format!("the cut-over is refused: {refusal}"));
+            self.terminal.note(&format!("a request is refused: {refusal}"));
             self.update(|it| {
                 (it.phase, it.refusal) = (Phase::Following, Some(refusal.to_string()))
             });
@@ -311,6 +344,8 @@ impl Runner {
     /// Returns the checkpoint of a migration.
     pub(crate) async fn load_of<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         let found = self.checkpoints().find_one(doc! {"_id": name}).await?;
+        let version = found.as_ref().and_then(|it| it.get_i64("version").ok());
+        self.version.update(|known| known.max(version.unwrap_or(0)));
         let parse = |it: Document| bson::deserialize_from_slice(it.get_binary_generic("state")?);
         Ok(found.map(parse).transpose()?)
     }
@@ -320,8 +355,12 @@ impl Runner {
         let bytes = bson::serialize_to_vec(checkpoint)?;
         let (len, subtype) = (bytes.len(), bson::spec::BinarySubtype::Generic);
         self.hold_lease().await?;
-        let update = doc! {"$set": {"state": bson::Binary { subtype, bytes }}};
-        self.checkpoints().update_one(doc! {"_id": &self.name}, update).upsert(true).await?;
+        // A save that has timed out may still arrive, also one of the former runner.
+        let version = now_ms().max(self.version.get() + 1);
+        self.version.set(version);
+        let older = doc! {"_id": &self.name, "version": {"$lt": version}};
+        let update = doc! {"$set": {"version": version, "state": bson::Binary { subtype, bytes }}};
+        self.checkpoints().update_one(older, update).upsert(true).await?;
         Ok(len)
     }
 }

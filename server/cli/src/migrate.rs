@@ -27,6 +27,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// How long a command waits for a runner that has stopped to be started again.
 const RESTART_WAIT: Duration = Duration::from_secs(30);
 const START_AGAIN: &str = "repeat the command that has started it";
+const CORRECT: &str = "the migration goes on; correct that, and try again";
 
 /// Move live data from MongoDB or Kafka
 #[derive(Subcommand)]
@@ -45,7 +46,7 @@ pub(crate) enum Migrate {
 /// Check a MongoDB cluster, copy it, and follow its changes until the cut-over
 #[derive(Args)]
 #[command(after_help = "\
-The command runs until the cut-over. If it is stopped, the same command continues.
+The command runs until the cut-over. After a stop, repeat it to continue.
 
 Examples:
   millpond migrate mongodb 'mongodb://db1,db2/?replicaSet=rs0' --include shop
@@ -70,7 +71,7 @@ pub(crate) struct MongoDb {
 /// Check a Kafka cluster, and copy its records, offsets and ACLs until the cut-over
 #[derive(Args)]
 #[command(after_help = "\
-The command runs until the cut-over. If it is stopped, the same command continues.
+The command runs until the cut-over. After a stop, repeat it to continue.
 
 The file of --config has librdkafka's properties:
   security.protocol=SASL_SSL
@@ -123,6 +124,9 @@ pub(crate) struct Cutover {
     /// groups to be empty
     #[arg(long)]
     clients_stopped: bool,
+    /// Block the writes of MongoDB, although that also hits the collections that stay there
+    #[arg(long, conflicts_with = "clients_stopped")]
+    block_all: bool,
     /// Compare all documents again while the writes are paused
     #[arg(long)]
     verify_all: bool,
@@ -152,6 +156,9 @@ impl Migrate {
             Self::Status(named) => show(&connect().await?.select(&named).await?, out),
             Self::Wait(named) => {
                 let served = connect().await?.request(&named, Document::new(), out).await?;
+                if let Some(why) = &served.status.refusal {
+                    return Err(Fail::new(format!("{} is behind: {why}", served.name), CORRECT));
+                }
                 out.either(&describe(&served), format!("{} has caught up", served.name))
             }
             Self::Cutover(cutover) => cutover.run(&connect().await?, out).await,
@@ -190,19 +197,20 @@ impl Start {
 
 impl Cutover {
     async fn run(self, records: &Records, out: &mut Out) -> Result {
-        let options = doc! {"clientsStopped": self.clients_stopped, "verifiesAll": self.verify_all};
+        let options = doc! {"clientsStopped": self.clients_stopped, "blocksAll": self.block_all, "verifiesAll": self.verify_all};
         let fields = doc! {
             "requests.cutover": {"$literal": options},
             "requests.cutoverNumber": "$requests.last",
         };
         // The copy may take hours. If this command is interrupted meanwhile, no cut-over follows.
         let name = Some(records.request(&self.named, Document::new(), out).await?.name);
+        out.note("requesting the cut-over; it goes on if this command is interrupted");
         let served = records.request(&Named { name }, fields, out).await?;
         let Migration { name, status, .. } = &served;
         if status.phase != Phase::Done {
             let why = status.refusal.as_deref().unwrap_or_default();
             let message = format!("{name} has not cut over: {why}");
-            return Err(Fail::new(message, "the migration goes on; correct that, and try again"));
+            return Err(Fail::new(message, CORRECT));
         }
         status.warnings.iter().for_each(|it| out.note(format!("warning: {it}")));
         let seconds = status.cutover_ms.unwrap_or_default() as f64 / 1000.0;
@@ -216,8 +224,14 @@ impl Forget {
     async fn run(self, records: &Records, out: &mut Out) -> Result {
         let Self { name, yes } = self;
         let all = records.select(&Named { name: Some(name.clone()) }).await?;
-        if all.iter().any(|it| it.status.phase == Phase::CuttingOver) {
-            out.note("warning: its cut-over is under way, so MongoDB may still block writes");
+        if let Some(found) = all.iter().find(|it| it.status.phase == Phase::CuttingOver) {
+            if !found.status.is_stopped(now_ms()) {
+                return Err(Fail::new(
+                    format!("{name} is cutting over"),
+                    "wait until that has ended",
+                ));
+            }
+            out.note("warning: it has stopped in its cut-over, so MongoDB may still block writes");
         }
         let is_done = all.iter().all(|it| it.status.phase == Phase::Done);
         let loss = if is_done { "it cannot be reversed then" } else { "its copy stays incomplete" };
@@ -281,9 +295,10 @@ impl Records {
         while last.status.served < number && last.status.phase != Phase::Done {
             tokio::time::sleep(POLL).await;
             let next = collection.find_one(id.clone()).await?.ok_or_else(|| unknown(&name))?;
-            if next.status.time_ms != last.status.time_ms {
+            let has_failed = next.status.time_ms == 0;
+            if next.status.time_ms != last.status.time_ms && !has_failed {
                 heard = Instant::now();
-            } else if heard.elapsed() > RESTART_WAIT {
+            } else if has_failed || heard.elapsed() > RESTART_WAIT {
                 let advice = format!("{START_AGAIN}; it then serves this request");
                 return Err(Fail { advice, ..stopped(&next) });
             }

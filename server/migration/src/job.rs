@@ -79,6 +79,28 @@ impl Selection {
         (self.include.is_empty() || self.include.iter().any(is_named))
             && !self.exclude.iter().any(is_named)
     }
+
+    /// Returns the patterns that match none of these names.
+    pub fn idle_patterns(&self, names: &[&str]) -> impl Iterator<Item = &String> {
+        let all = self.include.iter().chain(&self.exclude);
+        all.filter(|pattern| !names.iter().any(|name| matches(pattern, name)))
+    }
+
+    /// Returns the selection of a migration that is continued with the flags `given`; `None` if they
+    /// leave out what it has included.
+    #[must_use]
+    pub fn continued(&self, given: &Self) -> Option<Self> {
+        let or = |new: &[String], old: &[String]| if new.is_empty() { old } else { new }.to_vec();
+        let (include, exclude) =
+            (or(&given.include, &self.include), or(&given.exclude, &self.exclude));
+        let is_kept = include.is_empty() == self.include.is_empty()
+            && self.include.iter().all(|it| include.contains(it));
+        is_kept.then_some(Self {
+            include,
+            exclude,
+            skips_access: self.skips_access || given.skips_access,
+        })
+    }
 }
 
 fn matches(pattern: &str, name: &str) -> bool {
@@ -93,6 +115,19 @@ fn matches(pattern: &str, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn continued_selection_keeps_what_is_not_given() {
+        let of = |include: &str, exclude: &str| {
+            let [include, exclude] =
+                [include, exclude].map(|it| it.split_whitespace().map(Into::into).collect());
+            Selection { include, exclude, skips_access: false }
+        };
+        assert_eq!(of("a", "").continued(&of("", "a.x")), Some(of("a", "a.x")));
+        assert_eq!(of("a", "a.x").continued(&of("a b", "")), Some(of("a b", "a.x")));
+        assert_eq!(of("a", "").continued(&of("b", "")), None);
+        assert_eq!(of("", "").continued(&of("b", "")), None);
+    }
 
     #[test]
     fn star_stands_for_any_text() {

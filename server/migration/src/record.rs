@@ -65,7 +65,7 @@ impl fmt::Display for Phase {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
-    /// When it was written, by the runner's clock.
+    /// When it was written, by the runner's clock; 0 once the runner has ended with an error.
     pub time_ms: i64,
     /// The phase.
     pub phase: Phase,
@@ -83,7 +83,7 @@ pub struct Status {
     pub warnings: Vec<Finding>,
     /// The number of the last request that was served.
     pub served: i64,
-    /// Why that request, a cut-over, was refused.
+    /// Why that request was refused.
     pub refusal: Option<String>,
     /// How long the cut-over took.
     pub cutover_ms: Option<i64>,
@@ -152,6 +152,8 @@ pub struct Cutover {
     /// Whether the operator has stopped the clients of the source. MongoDB's writes are then not
     /// blocked, and Kafka's groups may still have members.
     pub clients_stopped: bool,
+    /// Whether MongoDB may block writes although some of its collections do not move.
+    pub blocks_all: bool,
     /// Whether all documents are compared again.
     pub verifies_all: bool,
 }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 const ANY: i8 = 1;
+const TOPIC: i32 = 2;
 const SECURITY_DISABLED: i16 = 54;
 /// Topics, groups, the cluster and transactional ids. The others concern delegation tokens.
 const RESOURCES: std::ops::RangeInclusive<i32> = 2..=5;
@@ -75,7 +76,7 @@ pub(super) async fn read(source: &Source) -> Result<BTreeSet<Acl>> {
     Ok(read_all(source).await?.into_iter().filter(Acl::can_move).collect())
 }
 
-/// Names the ACLs that are left out, and the users that Millpond lacks.
+/// Names the ACLs that are left out or reach further here, and the users that they concern.
 pub(super) async fn check(source: &Source, admin: &Admin) -> Result<Vec<Finding>> {
     let (all, users) = (read_all(source).await?, admin.list_users().await?);
     let lost = all.iter().filter(|it| !it.can_move()).map(|it| {
@@ -85,10 +86,18 @@ pub(super) async fn check(source: &Source, admin: &Admin) -> Result<Vec<Finding>
         )
     });
     let names = all.iter().filter_map(|it| it.principal.strip_prefix("User:"));
-    let missing = names.filter(|name| *name != "*" && users.iter().all(|user| user.name != *name));
-    let text = "Kafka does not reveal passwords: create it with `millpond user create`";
-    let missing = missing.map(|name| finding(format!("user {name}"), text));
-    Ok(Vec::from_iter(BTreeSet::from_iter(lost.chain(missing))))
+    let named = names.filter(|name| *name != "*").map(|name| {
+        let text = if users.iter().any(|user| user.name == name) {
+            "exists at Millpond, and gets Kafka's ACLs besides its rights there"
+        } else {
+            "Kafka does not reveal passwords: create it with `millpond user create`"
+        };
+        finding(format!("user {name}"), text)
+    });
+    let wide = all.iter().filter(|it| it.resource == TOPIC && it.name == "*");
+    let wide =
+        wide.map(|it| finding(&it.principal, "its ACL on all topics also covers all collections"));
+    Ok(Vec::from_iter(BTreeSet::from_iter(lost.chain(named).chain(wide))))
 }
 
 /// Adds the `wanted` ACLs, and removes those that were `copied` and are not wanted any more.

@@ -27,7 +27,8 @@ fn versions_of(key: i16) -> RangeInclusive<i16> {
     match ApiKey::try_from(key) {
         Ok(ApiKey::Fetch) => 10..=12,
         Ok(ApiKey::ListOffsets) => 2..=6,
-        Ok(ApiKey::Metadata) => 4..=12,
+        Ok(ApiKey::Metadata) => 7..=12,
+        Ok(ApiKey::OffsetForLeaderEpoch) => 2..=4,
         Ok(ApiKey::OffsetFetch) => 7..=7,
         Ok(ApiKey::ListGroups | ApiKey::DescribeGroups) => 0..=4,
         Ok(ApiKey::DescribeConfigs | ApiKey::DescribeAcls) => 1..=3,
@@ -39,9 +40,11 @@ fn versions_of(key: i16) -> RangeInclusive<i16> {
 /// Fails for an error code of Kafka.
 pub(super) fn check(code: i16) -> Result {
     let Some(error) = ResponseError::try_from_code(code) else { return Ok(()) };
-    let is_forbidden = matches!(code, 29..=31);
-    let advice =
-        if is_forbidden { "give the user the ACLs that docs/move-from-kafka.md lists" } else { "" };
+    let advice = match code {
+        29..=31 => "give the user the ACLs that docs/move-from-kafka.md lists",
+        33 => "check sasl.mechanism in the file of --config",
+        _ => "",
+    };
     let failure = Error::fatal(format!("Kafka: {error:?}"), advice);
     Err(Error { is_transient: error.is_retriable(), code: Some(code.into()), ..failure })
 }

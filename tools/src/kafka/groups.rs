@@ -8,7 +8,7 @@ use crate::error::Result;
 use kafka_protocol::messages::{ListGroupsRequest, OffsetFetchRequest};
 use millpond_client::{Admin, messages::Position};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const UNSTABLE_OFFSET_COMMIT: i16 = 88;
 const GROUP_ID_NOT_FOUND: i16 = 69;
@@ -19,8 +19,8 @@ pub(super) struct Group {
     /// The offset and the metadata that it has committed.
     pub(super) positions: BTreeMap<Partition, (i64, String)>,
     pub(super) has_members: bool,
-    /// Whether an open transaction has offsets of it, which `positions` then lacks.
-    pub(super) is_unstable: bool,
+    /// The partitions for which an open transaction has an offset. `positions` lacks them.
+    pub(super) unstable: BTreeSet<Partition>,
 }
 
 pub(super) type Groups = BTreeMap<String, Group>;
@@ -45,7 +45,7 @@ pub(super) async fn read(source: &Source, topics: &Topics) -> Result<Groups> {
             {
                 for found in topic.partitions {
                     if found.error_code == UNSTABLE_OFFSET_COMMIT {
-                        group.is_unstable = true;
+                        group.unstable.insert((topic.name.to_string(), found.partition_index));
                     } else if check(found.error_code).map(|()| found.committed_offset >= 0)? {
                         let position = (
                             found.committed_offset,
@@ -57,7 +57,7 @@ pub(super) async fn read(source: &Source, topics: &Topics) -> Result<Groups> {
                     }
                 }
             }
-            if group.is_unstable || !group.positions.is_empty() {
+            if !group.unstable.is_empty() || !group.positions.is_empty() {
                 all.insert(name, group);
             }
         }
@@ -70,27 +70,39 @@ pub(super) async fn read(source: &Source, topics: &Topics) -> Result<Groups> {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ledger(BTreeMap<String, BTreeMap<String, [Option<i64>; 2]>>);
 
+/// What a group needs.
+#[derive(Default)]
+pub(super) struct Plan {
+    pub(super) commits: Vec<Position>,
+    /// The records that it has read at the source, and that its own offsets at Millpond precede.
+    pub(super) repeated: i64,
+}
+
 impl Ledger {
     /// Returns the commits that bring a group up to date, as far as `copied` allows, and notes them.
-    /// The ledger must be saved before they are made.
+    /// The ledger must be saved before they are made. With `renews`, all are made, so that their
+    /// retention begins anew.
     pub(super) async fn plan(
         &mut self,
         admin: &Admin,
         name: &str,
         group: &Group,
         copied: &BTreeMap<Partition, i64>,
-    ) -> Result<Vec<Position>> {
-        let (found, mut commits) = (admin.committed_offsets(name).await?, Vec::new());
+        renews: bool,
+    ) -> Result<Plan> {
+        let (found, mut plan) = (admin.committed_offsets(name).await?, Plan::default());
         let written = self.0.entry(name.into()).or_default();
         for (partition @ (topic, number), (offset, metadata)) in &group.positions {
             let Some(offset) = copied.get(partition).map(|end| *offset.min(end)) else { continue };
             let found = found.get(&(topic.clone(), *number as u32)).map(|it| *it as i64);
             let written = written.entry(format!("{topic}-{number}")).or_default();
-            if found != Some(offset) && (found.is_none() || written.contains(&found)) {
+            let is_ours = found.is_none() || written.contains(&found);
+            let is_due = if found == Some(offset) { renews } else { is_ours };
+            if is_due {
                 *written = [found, Some(offset)];
                 let (topic, partition, metadata) =
                     (topic.clone(), *number as u32, metadata.clone());
-                commits.push(Position {
+                plan.commits.push(Position {
                     topic,
                     partition,
                     offset: offset as u64,
@@ -99,8 +111,10 @@ impl Ledger {
                 });
             } else if found == Some(offset) {
                 *written = [found, None];
+            } else {
+                plan.repeated += (offset - found.unwrap_or(0)).max(0);
             }
         }
-        Ok(commits)
+        Ok(plan)
     }
 }

@@ -31,6 +31,8 @@ pub(super) struct Cursor {
     pub(super) copied: i64,
     /// The first offset at the source.
     pub(super) start: i64,
+    /// The leader epoch in which the source is known to have what is copied.
+    pub(super) epoch: i32,
 }
 
 /// What was fetched of a partition.
@@ -44,12 +46,18 @@ pub(super) struct Chunk {
 
 /// Fetches from one broker. It serves the partitions in their order, until the response is full.
 pub(super) async fn fetch(source: &Source, broker: i32, cursors: &[Cursor]) -> Result<Vec<Chunk>> {
-    let topics = cursors.iter().map(|Cursor { partition: (topic, number), copied, start }| {
-        let partition =
-            FetchPartition::default().with_partition(*number).with_fetch_offset(*copied.max(start));
-        let partitions = vec![partition.with_partition_max_bytes(PARTITION_BYTES)];
-        FetchTopic::default().with_topic(text(topic).into()).with_partitions(partitions)
-    });
+    let topics =
+        cursors.iter().map(|Cursor { partition: (topic, number), copied, start, epoch }| {
+            let partition = FetchPartition::default()
+                .with_partition(*number)
+                .with_fetch_offset(*copied.max(start));
+            let partitions = vec![
+                partition
+                    .with_current_leader_epoch(*epoch)
+                    .with_partition_max_bytes(PARTITION_BYTES),
+            ];
+            FetchTopic::default().with_topic(text(topic).into()).with_partitions(partitions)
+        });
     let request =
         FetchRequest::default().with_isolation_level(READ_COMMITTED).with_topics(topics.collect());
     let request =
@@ -81,7 +89,10 @@ fn committed(cursor: &Cursor, data: PartitionData) -> Result<Chunk> {
     let mut aborts = data.aborted_transactions.unwrap_or_default();
     aborts.sort_by_key(|it| std::cmp::Reverse(it.first_offset));
     let (mut rest, mut aborted) = (data.records.unwrap_or_default(), BTreeSet::new());
-    let (mut batches, mut to) = (Vec::new(), cursor.copied.max(cursor.start));
+    // The start may lie within a batch, which then begins the copy.
+    let is_empty = data.high_watermark <= cursor.start;
+    let (mut batches, mut to) =
+        (Vec::new(), cursor.copied.max(if is_empty { cursor.start } else { 0 }));
     while let Some(batch) = split_batch(&mut rest)? {
         let header = Header::parse(&batch).map_err(Error::malformed)?;
         to = to.max(header.next_offset() as i64);
@@ -147,6 +158,15 @@ mod tests {
     }
 
     #[test]
+    fn copy_skips_to_the_start_only_if_no_batch_can_span_it() {
+        let cursor = Cursor { partition: ("t".into(), 0), copied: 0, start: 5, epoch: 0 };
+        let to = |end| {
+            committed(&cursor, PartitionData::default().with_high_watermark(end)).expect("valid").to
+        };
+        assert_eq!([to(5), to(9)], [5, 0]);
+    }
+
+    #[test]
     fn aborted_batches_and_markers_become_holes() {
         let all = [
             record(7),
@@ -165,7 +185,7 @@ mod tests {
         records.truncate(records.len() - 1);
         let aborted = AbortedTransaction::default().with_producer_id(7.into());
         let data = PartitionData::default().with_aborted_transactions(Some(vec![aborted]));
-        let cursor = Cursor { partition: ("t".into(), 0), copied: 0, start: 0 };
+        let cursor = Cursor { partition: ("t".into(), 0), copied: 0, start: 0, epoch: 0 };
         let chunk = committed(&cursor, data.with_records(Some(records.freeze()))).expect("valid");
         let headers = chunk.batches.iter().map(|it| millpond_batch::check(it).expect("sealed"));
         assert_eq!(

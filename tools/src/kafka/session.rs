@@ -27,11 +27,17 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the source must stay the same before the cut-over, and how long that is waited for.
 const SILENCE: Duration = Duration::from_secs(2);
 const SILENCE_WAIT: Duration = Duration::from_secs(15);
+/// How often the checkpoint notes that a compacted topic is whole.
+const WHOLE_INTERVAL_MS: i64 = 5_000;
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Checkpoint {
     /// The topics that the migration owns, each with its id at the source.
     pub(super) topics: BTreeMap<String, String>,
+    /// For each topic, the leader epochs in which the source has had all that is copied.
+    epochs: BTreeMap<String, Vec<i32>>,
+    /// For each compacted topic, a time at which the copy had all that the source had.
+    whole_ms: BTreeMap<String, i64>,
     ledger: Ledger,
     acls: BTreeSet<Acl>,
     has_caught_up: bool,
@@ -61,6 +67,8 @@ pub(super) struct Session<'a> {
     next_reconcile: Instant,
     fetches: usize,
     is_cutting_over: bool,
+    /// A group that would read records again, and their number.
+    repeating: Option<(String, i64)>,
 }
 
 impl<'a> Session<'a> {
@@ -84,6 +92,7 @@ impl<'a> Session<'a> {
             next_reconcile,
             fetches: 0,
             is_cutting_over: false,
+            repeating: None,
         }
     }
 
@@ -99,6 +108,9 @@ impl<'a> Session<'a> {
             let Some(request) = request else { continue };
             (began, self.is_cutting_over) = (Instant::now(), request.cutover.is_some());
             match request.cutover {
+                _ if self.repeating.is_some() => {
+                    self.runner.serve(request, self.repetition()).await?
+                }
                 None => self.runner.serve(request, None).await?,
                 Some(options) => match self.await_silence(options).await? {
                     Some(refusal) => self.runner.serve(request, Some(refusal)).await?,
@@ -133,17 +145,24 @@ impl<'a> Session<'a> {
             let end = survey.offsets.get(partition).map_or(0, |it| it.end);
             goals.entry(partition.clone()).and_modify(|goal| *goal = end.min(*offset).max(*goal));
         }
-        let time_ms = survey.time_ms;
+        let unstable = survey
+            .groups
+            .iter()
+            .flat_map(|(name, it)| it.unstable.iter().map(|at| (name.clone(), at.clone())));
+        let (time_ms, mut unknown) =
+            (survey.time_ms, Vec::from_iter(unstable.filter(|_| is_exact)));
         loop {
             self.copy(&survey, is_exact.then_some(&goals)).await?;
             self.trim(&survey).await?;
-            self.commit_positions(&survey).await?;
+            self.note_whole_topics(&survey);
+            self.commit_positions(&survey, false).await?;
+            unknown.retain(|(group, partition)| !self.has_position(&survey, group, partition));
             goals.retain(|partition, goal| {
                 survey.offsets.contains_key(partition) && self.end_of(partition) < *goal
             });
             self.checkpoint.has_caught_up |= goals.is_empty();
             self.report(&survey);
-            if goals.is_empty() {
+            if goals.is_empty() && unknown.is_empty() {
                 self.runner.update(|it| it.current_ms = Some(time_ms));
                 return self.save().await.map(|()| survey);
             }
@@ -155,12 +174,70 @@ impl<'a> Session<'a> {
         self.copied.get(partition).copied().unwrap_or(0)
     }
 
+    /// Whether a survey has the position of a group, and the copy reaches it.
+    fn has_position(&self, survey: &Survey, group: &str, partition: &Partition) -> bool {
+        let Some(group) = survey.groups.get(group) else { return true };
+        let end = survey.offsets.get(partition).map_or(0, |it| it.end);
+        let is_copied = |(offset, _): &(i64, _)| end.min(*offset) <= self.end_of(partition);
+        !group.unstable.contains(partition) && group.positions.get(partition).is_none_or(is_copied)
+    }
+
+    fn note_whole_topics(&mut self, survey: &Survey) {
+        let behind = survey.offsets.iter().filter(|(it, at)| self.end_of(it) < at.stable);
+        let behind = BTreeSet::from_iter(behind.map(|((topic, _), _)| topic));
+        for (_, ms) in self.checkpoint.whole_ms.iter_mut().filter(|it| !behind.contains(it.0)) {
+            *ms = survey.time_ms - survey.time_ms % WHOLE_INTERVAL_MS;
+        }
+    }
+
+    /// Fails if the source no longer has all that is copied, or may have lost a tombstone that is not.
+    async fn check_history(&mut self, survey: &Survey) -> Result {
+        for (name, topic) in &survey.topics {
+            let (epochs, mut is_behind) = (self.checkpoint.epochs.get(name), false);
+            for number in 0..topic.leaders.len() {
+                let partition = (name.clone(), number as i32);
+                let (copied, at) = (
+                    self.end_of(&partition),
+                    survey.offsets.get(&partition).copied().unwrap_or_default(),
+                );
+                let end = match epochs
+                    .and_then(|it| it.get(number))
+                    .filter(|it| **it != topic.epochs[number])
+                {
+                    Some(former) => self.source.end_of_epoch(name, topic, number, *former).await?,
+                    None => None,
+                };
+                let end = end.unwrap_or(at.end).min(at.end);
+                if end < copied {
+                    let message = format!(
+                        "the source has lost the records {end} to {} of {name}-{number}",
+                        copied - 1
+                    );
+                    return Err(Error::fatal(message, start_again(name)));
+                }
+                is_behind |= (1..at.stable).contains(&copied);
+            }
+            if let Some(limit_ms) = self.imposed.get(name).and_then(Settings::tombstone_ms) {
+                let whole_ms =
+                    *self.checkpoint.whole_ms.entry(name.clone()).or_insert(survey.time_ms);
+                if is_behind && survey.time_ms - whole_ms > limit_ms {
+                    let message = format!(
+                        "the copy of {name} is behind by more than delete.retention.ms, so it may keep deleted keys"
+                    );
+                    return Err(Error::fatal(message, start_again(name)));
+                }
+            }
+            self.checkpoint.epochs.insert(name.clone(), topic.epochs.clone());
+        }
+        self.save().await
+    }
+
     fn report(&self, survey: &Survey) {
         let phase = match (self.is_cutting_over, self.checkpoint.has_caught_up) {
-(true, _) => Phase::CuttingOver,
-(false, true) => Phase::Following,
-(false, false) => Phase::Copying,
-};
+            (true, _) => Phase::CuttingOver,
+            (false, true) => Phase::Following,
+            (false, false) => Phase::Copying,
+        };
         let done = survey
             .offsets
             .iter()
@@ -182,17 +259,8 @@ impl<'a> Session<'a> {
         // Positions come first, so that none is ahead of the offsets.
         let groups = groups::read(self.source, &topics).await?;
         let offsets = self.source.offsets(&topics).await?;
-        if let Some(((topic, number), at)) =
-            offsets.iter().find(|(it, at)| at.end < self.end_of(it))
-        {
-            let message =
-                format!("{topic}-{number} ends at {} at the source, before its copy", at.end);
-            return Err(Error::fatal(
-                message,
-                format!("the source has lost records: {}", start_again(topic)),
-            ));
-        }
-        Ok(Survey { time_ms, topics, groups, offsets })
+        let survey = Survey { time_ms, topics, groups, offsets };
+        self.check_history(&survey).await.map(|()| survey)
     }
 
     async fn reconcile(&mut self, topics: &Topics) -> Result {
@@ -211,6 +279,8 @@ impl<'a> Session<'a> {
                     self.copied.retain(|(it, _), _| it != name);
                     self.trimmed.retain(|(it, _), _| it != name);
                     self.imposed.remove(name);
+                    self.checkpoint.epochs.remove(name);
+                    self.checkpoint.whole_ms.remove(name);
                     continue;
                 }
                 (Some(found), Some(id)) if is_closed(found) && *id == topic.id => continue,
@@ -301,7 +371,8 @@ impl<'a> Session<'a> {
                     .flat_map(|(topic, all)| all.into_iter().map(move |it| (topic.to_owned(), it)));
                 let mut cursors = Vec::from_iter(partitions.map(|partition| {
                     let start = survey.offsets.get(&partition).map_or(0, |it| it.start);
-                    Cursor { copied: self.end_of(&partition), partition, start }
+                    let epoch = survey.topics[&partition.0].epochs[partition.1 as usize];
+                    Cursor { copied: self.end_of(&partition), partition, start, epoch }
                 }));
                 // Each partition is first in turn, since only the first is sure to get a batch.
                 let first = self.fetches % cursors.len();
@@ -330,17 +401,18 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    async fn commit_positions(&mut self, survey: &Survey) -> Result {
+    async fn commit_positions(&mut self, survey: &Survey, renews: bool) -> Result {
         let (admin, mut plans) = (self.client.admin(), Vec::new());
         let moved = admin.list_groups().await?.into_iter().filter(|it| it.members > 0);
         let moved = BTreeSet::from_iter(moved.map(|it| it.group));
-        for (name, group) in &survey.groups {
-            if !moved.contains(name) {
-                plans.push((
-                    name,
-                    self.checkpoint.ledger.plan(&admin, name, group, &self.copied).await?,
-                ));
+        self.repeating = None;
+        for (name, group) in survey.groups.iter().filter(|it| !moved.contains(it.0)) {
+            let plan =
+                self.checkpoint.ledger.plan(&admin, name, group, &self.copied, renews).await?;
+            if plan.repeated > 0 {
+                self.repeating = Some((name.clone(), plan.repeated));
             }
+            plans.push((name, plan.commits));
         }
         self.save().await?;
         for (name, commits) in plans.into_iter().filter(|(_, commits)| !commits.is_empty()) {
@@ -350,6 +422,17 @@ impl<'a> Session<'a> {
             admin.commit_offsets(name, commits).await.map_err(retry)?;
         }
         Ok(())
+    }
+
+    fn repetition(&self) -> Option<Error> {
+        let (group, count) = self.repeating.as_ref()?;
+        let message = format!(
+            "the group {group} has committed offsets at Millpond, and would read {count} records again"
+        );
+        Some(Error::fatal(
+            message,
+            format!("`millpond group delete {group}` gives it those of Kafka"),
+        ))
     }
 
     /// Waits until the source has not changed for a while, and all of it is copied. Returns the
@@ -362,7 +445,9 @@ impl<'a> Session<'a> {
             match activity(&before, &now, options) {
                 Some(refusal) if began.elapsed() >= SILENCE_WAIT => return Ok(Some(refusal)),
                 Some(_) => since_ms = now.time_ms,
-                None if now.time_ms - since_ms >= SILENCE.as_millis() as i64 => return Ok(None),
+                None if now.time_ms - since_ms >= SILENCE.as_millis() as i64 => {
+                    return self.commit_positions(&now, true).await.map(|()| self.repetition());
+                }
                 None => {}
             }
             before = now;
@@ -407,7 +492,7 @@ fn activity(before: &Survey, now: &Survey, options: Cutover) -> Option<Error> {
     };
     let is_used = |(name, group): &(&String, &groups::Group)| {
         before.groups.get(*name).map(|it| &it.positions) != Some(&group.positions)
-            || group.is_unstable
+            || !group.unstable.is_empty()
             || group.has_members && !options.clients_stopped
     };
     if let Some(((topic, _), _)) = now.offsets.iter().find(is_written) {

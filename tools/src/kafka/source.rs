@@ -7,8 +7,9 @@ use super::{
 use crate::error::{Error, Result};
 use kafka_protocol::{
     messages::{
-        ListOffsetsRequest, MetadataRequest, MetadataResponse,
+        ListOffsetsRequest, MetadataRequest, MetadataResponse, OffsetForLeaderEpochRequest,
         list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
+        offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic},
     },
     protocol::Request,
 };
@@ -29,6 +30,8 @@ pub(super) struct Topic {
     pub(super) id: String,
     /// The leader of each partition.
     pub(super) leaders: Vec<i32>,
+    /// The leader epoch of each partition.
+    pub(super) epochs: Vec<i32>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -133,7 +136,8 @@ impl Source {
         for mut topic in self.metadata().await?.topics {
             let name = topic.name.unwrap_or_default().to_string();
             // No broker would list the groups of that partition.
-            if name == "__consumer_offsets" && topic.partitions.iter().any(|it| it.leader_id.0 < 0) {
+            if name == "__consumer_offsets" && topic.partitions.iter().any(|it| it.leader_id.0 < 0)
+            {
                 return Err(Error::transient("Kafka: some groups have no coordinator"));
             }
             if topic.is_internal || name.starts_with("__") || !selection.contains(&[&name]) {
@@ -142,13 +146,36 @@ impl Source {
             check(topic.error_code).map_err(|it| it.about(&name))?;
             topic.partitions.sort_by_key(|it| it.partition_index);
             let leaders = topic.partitions.iter().map(|it| it.leader_id.0).collect();
-            all.insert(name, Topic { id: topic.topic_id.to_string(), leaders });
+            let epochs = topic.partitions.iter().map(|it| it.leader_epoch).collect();
+            all.insert(name, Topic { id: topic.topic_id.to_string(), leaders, epochs });
         }
         Ok(all)
     }
 
+    /// Returns the offset up to which the present leader has the log of an earlier epoch (KIP-320).
+    pub(super) async fn end_of_epoch(
+        &self,
+        name: &str,
+        topic: &Topic,
+        number: usize,
+        epoch: i32,
+    ) -> Result<Option<i64>> {
+        let partition = OffsetForLeaderPartition::default().with_partition(number as i32);
+        let partition =
+            partition.with_current_leader_epoch(topic.epochs[number]).with_leader_epoch(epoch);
+        let asked = OffsetForLeaderTopic::default()
+            .with_topic(text(name).into())
+            .with_partitions(vec![partition]);
+        let request = OffsetForLeaderEpochRequest::default().with_replica_id((-1).into());
+        let reply = self.call(topic.leaders[number], &request.with_topics(vec![asked])).await?;
+        let found = reply.topics.iter().flat_map(|it| &it.partitions).next();
+        let found = found.ok_or_else(|| Error::malformed("a partition is missing"))?;
+        check(found.error_code).map(|()| Some(found.end_offset).filter(|it| *it >= 0))
+    }
+
     pub(super) async fn offsets(&self, topics: &Topics) -> Result<BTreeMap<Partition, Offsets>> {
-        let kinds: [(_, _, fn(&mut Offsets) -> &mut i64); 3] = [
+        type Field = fn(&mut Offsets) -> &mut i64;
+        let kinds: [(_, _, Field); 3] = [
             (EARLIEST, READ_UNCOMMITTED, |it| &mut it.start),
             (LATEST, READ_COMMITTED, |it| &mut it.stable),
             (LATEST, READ_UNCOMMITTED, |it| &mut it.end),

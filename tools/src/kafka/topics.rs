@@ -23,6 +23,9 @@ const IN_OTHER_UNITS: [&str; 2] = ["retention.ms", "segment.ms"];
 /// Until the cut-over, only the source decides which records expire.
 const WHILE_IMPORTING: [(&str, &str); 3] =
     [(IMPORT_ONLY, "true"), ("retention.bytes", "-1"), ("retention.ms", "-1")];
+const TOMBSTONE_MS_DEFAULT: i64 = 86_400_000;
+/// A running migration can be this far behind, so shorter lifetimes of tombstones get a warning.
+const TOMBSTONE_MS_MIN: i64 = 30_000;
 
 /// The settings of a topic that differ from Kafka's defaults, also by a setting of the brokers.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -78,6 +81,13 @@ impl Settings {
         Ok(warnings)
     }
 
+    /// Returns how far the copy of a compacted topic may be behind without missing a tombstone.
+    pub(super) fn tombstone_ms(&self) -> Option<i64> {
+        self.0.get("cleanup.policy").filter(|it| it.contains("compact"))?;
+        let chosen = self.0.get("delete.retention.ms").and_then(|it| it.parse().ok());
+        Some(chosen.unwrap_or(TOMBSTONE_MS_DEFAULT).max(TOMBSTONE_MS_MIN))
+    }
+
     /// Returns the settings that the topic has until the cut-over.
     pub(super) fn closed(&self) -> Self {
         let fixed = WHILE_IMPORTING.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -108,7 +118,13 @@ pub(super) async fn check(
     topic: &Topic,
 ) -> Result<Vec<Finding>> {
     let mut settings = Settings::read(source, &[name]).await?.remove(name).unwrap_or_default();
-    let warnings = settings.sift(admin, name).await?;
+    let mut warnings = settings.sift(admin, name).await?;
+    if settings.tombstone_ms() == Some(TOMBSTONE_MS_MIN) {
+        warnings.push(finding(
+            name,
+            "may lose tombstones before they are copied: raise delete.retention.ms",
+        ));
+    }
     admin.create_topic(settings.closed().new_topic(name, topic.leaders.len()).dry_run()).await?;
     Ok(warnings)
 }

@@ -58,7 +58,9 @@ pub(super) struct Changes<'a> {
 impl<'a> Changes<'a> {
     pub(super) async fn open(server: &'a Server, position: &Position) -> Result<Self> {
         let fields = doc! {"operationType": 1, "ns": 1, "to": 1, "documentKey": 1};
-        let watch = server.client.watch().pipeline([doc! {"$project": fields}]);
+        let skip = server.is_millpond.then(|| doc! {"$changeStreamSkipPurged": {}});
+        let watch =
+            server.client.watch().pipeline(skip.into_iter().chain([doc! {"$project": fields}]));
         let watch = watch.max_await_time(EVENT_WAIT).batch_size(BATCH_EVENTS_MAX as u32);
         let opened = match position {
             Position::At(time) => watch.start_at_operation_time(*time).await,

@@ -1,15 +1,15 @@
 //! Finds all that cannot move, before anything does. Millpond itself judges options and indexes: the
-//! check creates them in a database of its own.
+//! check creates them in the database `config`, which no change stream covers.
 
 use super::{
     changes::{Changes, Position},
     checkpoint::Checkpoint,
     server::{Server, Sides, code, split},
-    shape::{Shape, Transfer, name_of},
+    shape::{self, Shape, Transfer, holds_documents, left_behind, name_of},
     users,
 };
 use crate::{
-    error::{Error, Result},
+    error::{Error, Result, unless_refused},
     runner::{Findings, finding},
 };
 use bson::{Bson, Document, doc, oid::ObjectId};
@@ -17,6 +17,7 @@ use millpond_migration::Finding;
 
 /// The number of documents from which copying them during the cut-over is worth a warning.
 const LONG_PAUSE_DOCUMENTS: i64 = 10_000;
+const TRIALS: &str = "config";
 
 pub(super) async fn check(sides: Sides<'_>) -> Result<Findings> {
     let (Sides { source, target, runner, .. }, mut found) = (sides, Findings::default());
@@ -27,29 +28,23 @@ pub(super) async fn check(sides: Sides<'_>) -> Result<Findings> {
     }
     let owned = runner.load::<Checkpoint>().await?.unwrap_or_default().collections;
     let (topics, mut documents) = (runner.plain_topics().await?, 0);
-    let mut trial = Trial {
-        sides,
-        database: format!("migration_check_{}", ObjectId::new()),
-        tried: Vec::new(),
-    };
+    let mut trial =
+        Trial { sides, name: format!("migrationCheck{}", ObjectId::new()), tried: Vec::new() };
     for shape in &shapes {
         let name = &shape.name;
         found.errors.extend(trial.refusals(shape).await?.into_iter().map(|why| finding(name, why)));
         if topics.contains(name) {
             found.errors.push(finding(name, "Millpond has a topic of this name"));
         }
-        if shape.transfer() == Transfer::None {
-            continue;
-        }
-        match target.count(name).await {
-            Ok(1..) if !owned.contains_key(name) => {
+        match holds_documents(target, name).await {
+            Ok(true) if !owned.contains_key(name) => {
                 found.errors.push(finding(name, "Millpond has documents under this name already"));
             }
             Err(error) if error.is_transient => return Err(error),
             Err(error) => found.errors.push(finding(name, error.message)),
             Ok(_) => {}
         }
-        let count = source.count(name).await?;
+        let count = if shape.transfer() == Transfer::None { 0 } else { source.count(name).await? };
         documents += count;
         if shape.transfer() == Transfer::AtCutover && count >= LONG_PAUSE_DOCUMENTS {
             let text = format!(
@@ -62,14 +57,19 @@ pub(super) async fn check(sides: Sides<'_>) -> Result<Findings> {
     if !runner.selection.skips_access {
         check_users(sides, &mut found).await?;
     }
-    found.warnings.extend(check_block(source).await?);
+    let all = shape::list(source).await?;
+    let names = Vec::from_iter(all.iter().flat_map(|(name, _)| [split(name).0, name]));
+    let idle = runner.selection.idle_patterns(&names);
+    found.warnings.extend(idle.map(|it| finding(it, "matches no database and no collection")));
+    found.warnings.extend(check_block(sides).await?);
     Ok(found)
 }
 
 /// Tries shapes at the target.
 struct Trial<'a> {
     sides: Sides<'a>,
-    database: String,
+    /// The collection in [`TRIALS`] that takes each shape in turn.
+    name: String,
     tried: Vec<(Shape, Vec<String>)>,
 }
 
@@ -89,26 +89,27 @@ impl Trial<'_> {
             }
             Ok(_) => Ok(()),
         };
-        let (target, name) = (self.sides.target, split(&shape.name).1);
+        let (target, name) = (self.sides.target, self.name.as_str());
         let mut create = doc! {"create": name};
         create.extend(shape.options.clone());
-        note("its options".into(), target.run(&self.database, create).await)?;
-        for index in &shape.indexes {
-            let create = doc! {"createIndexes": name, "indexes": [index]};
+        // That database takes no validators, but each is also a filter.
+        let filter = create.remove("validator").unwrap_or_else(|| Document::new().into());
+        note("its options".into(), target.run(TRIALS, create).await)?;
+        if shape.transfer() != Transfer::None {
             note(
-                format!("the index {}", name_of(index)),
-                target.run(&self.database, create).await,
+                "its validator".into(),
+                target.run(TRIALS, doc! {"find": name, "filter": filter}).await,
             )?;
         }
-        target.run(&self.database, doc! {"drop": name}).await.or_else(keep_transient)?;
-        target.run(&self.database, doc! {"purgeCollection": name}).await.or_else(keep_transient)?;
+        for index in &shape.indexes {
+            let create = doc! {"createIndexes": name, "indexes": [index]};
+            note(format!("the index {}", name_of(index)), target.run(TRIALS, create).await)?;
+        }
+        unless_refused(target.run(TRIALS, doc! {"drop": name}).await)?;
+        unless_refused(target.run(TRIALS, doc! {"purgeCollection": name}).await)?;
         self.tried.push((shape.clone(), refusals.clone()));
         Ok(refusals)
     }
-}
-
-fn keep_transient(error: Error) -> Result<Document> {
-    if error.is_transient { Err(error) } else { Ok(Document::new()) }
 }
 
 async fn check_users(sides: Sides<'_>, found: &mut Findings) -> Result {
@@ -135,6 +136,9 @@ async fn check_users(sides: Sides<'_>, found: &mut Findings) -> Result {
             warn("exists at Millpond, and keeps the password and the roles that it has there");
         }
         let mut roles = command.get_array("roles")?.iter().filter_map(Bson::as_document);
+        if roles.clone().any(|it| matches!(it.get_str("db"), Ok("local"))) {
+            warn("needs the role readAnyDatabase to read the oplog");
+        }
         if roles.any(|it| matches!(it.get_str("role"), Ok("root" | "restore"))) {
             warn("can write to MongoDB despite the block: stop its clients before the cut-over");
         }
@@ -143,17 +147,36 @@ async fn check_users(sides: Sides<'_>, found: &mut Findings) -> Result {
 }
 
 /// Finds out whether the cut-over can block the writes of applications.
-async fn check_block(mongodb: &Server) -> Result<Option<Finding>> {
-    let commands = mongodb.run("admin", doc! {"listCommands": 1}).await.or_else(keep_transient)?;
+async fn check_block(Sides { source, runner, .. }: Sides<'_>) -> Result<Option<Finding>> {
+    let commands =
+        unless_refused(source.run("admin", doc! {"listCommands": 1}).await)?.unwrap_or_default();
     let is_unknown =
         commands.get_document("commands").is_ok_and(|it| !it.contains_key("setUserWriteBlockMode"));
-    let status = mongodb.run("admin", doc! {"connectionStatus": 1, "showPrivileges": true}).await?;
-    let status = status.get_document("authInfo")?;
-    let privileges =
-        status.get_array("authenticatedUserPrivileges")?.iter().filter_map(Bson::as_document);
-    let mut actions = privileges.filter_map(|it| it.get_array("actions").ok()).flatten();
-    let may_block = status.get_array("authenticatedUsers")?.is_empty()
-        || actions.any(|it| matches!(it.as_str(), Some("setUserWriteBlockMode" | "anyAction")));
-    let text = "this server or this user cannot block writes: stop the applications first, and add --clients-stopped";
-    Ok((is_unknown || !may_block).then(|| finding("cut-over", text)))
+    let text = if is_unknown || !source.may("setUserWriteBlockMode").await? {
+        Some("this server or this user cannot block writes: stop the applications first, and add --clients-stopped".into())
+    } else {
+        let name = left_behind(source, &runner.selection).await?;
+        name.map(|it| {
+            format!(
+                "blocking writes would also hit {it}: it needs --block-all or --clients-stopped"
+            )
+        })
+    };
+    Ok(text.map(|text| finding("cut-over", text)))
+}
+
+/// Finds out whether the user can write to MongoDB.
+pub(super) async fn check_way_back(mongodb: &Server) -> Result<Option<Finding>> {
+    let bypass = mongodb.is_blocked().await?.then_some("bypassWriteBlockingMode");
+    for action in
+        ["insert", "update", "remove", "bypassDocumentValidation"].into_iter().chain(bypass)
+    {
+        if !mongodb.may(action).await? {
+            return Ok(Some(finding(
+                "MongoDB",
+                format!("the user lacks the right {action}: give it the role root"),
+            )));
+        }
+    }
+    Ok(None)
 }

@@ -1,6 +1,6 @@
 //! What a migration from MongoDB needs to continue.
 
-use super::{changes::Position, documents::Key};
+use super::{changes::Position, documents::Key, shape::Transfer};
 use bson::{Binary, Timestamp};
 use millpond_migration::Selection;
 use serde::{Deserialize, Serialize};
@@ -12,6 +12,8 @@ pub(super) struct Checkpoint {
     pub(super) collections: BTreeMap<String, Collection>,
     /// The events up to here are applied.
     pub(super) position: Option<Position>,
+    /// The time of a recent entry in the oplog of the source.
+    pub(super) anchor: Option<Timestamp>,
     pub(super) cutover: CutoverStep,
     /// For the way back: the selection of the migration that it reverses.
     pub(super) selection: Option<Selection>,
@@ -21,6 +23,8 @@ pub(super) struct Checkpoint {
 pub(super) struct Collection {
     /// Its UUID at the source, once that is known.
     pub(super) uuid: Option<Binary>,
+    /// Views and time series have no UUID.
+    pub(super) transfer: Transfer,
     pub(super) step: Step,
     /// Where the next page of the step begins; `None` for the first.
     pub(super) next: Option<Key>,
@@ -51,7 +55,7 @@ impl Collection {
 pub(super) enum CutoverStep {
     #[default]
     None,
-    /// The source may block writes.
+    /// The source may block writes because of this migration.
     Blocked,
     /// The copy was complete at this time of the target. Applications may write to it since.
     Opening(Timestamp),
@@ -62,18 +66,20 @@ impl Checkpoint {
     pub(super) fn restart(&mut self) {
         if !matches!(self.cutover, CutoverStep::Opening(_)) {
             self.collections.values_mut().for_each(|it| *it = Collection::default());
-            self.position = None;
+            (self.position, self.anchor) = (None, None);
         }
     }
 
     /// Turns the last checkpoint of a migration into the first of the way back.
     pub(super) fn reversed(self, selection: Selection) -> Self {
-        let equal = |name| (name, Collection { step: Step::Follow, ..Collection::default() });
+        let equal = |(name, Collection { transfer, .. })| {
+            (name, Collection { transfer, step: Step::Follow, ..Collection::default() })
+        };
         let position = match self.cutover {
             CutoverStep::Opening(time) => Some(Position::At(time)),
             _ => None,
         };
-        let collections = self.collections.into_keys().map(equal).collect();
-        Self { collections, position, cutover: CutoverStep::None, selection: Some(selection) }
+        let collections = self.collections.into_iter().map(equal).collect();
+        Self { collections, position, selection: Some(selection), ..Self::default() }
     }
 }

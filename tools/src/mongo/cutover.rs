@@ -9,12 +9,12 @@ use super::{
     checkpoint::{CutoverStep, Step},
     server::{Direction, Server, Sides, code},
     session::Session,
-    shape::Transfer,
+    shape::{Transfer, left_behind},
     users,
 };
 use crate::{
-    error::{Error, Result},
-    runner::finding,
+    error::{Error, Result, unless_refused},
+    runner::{Request, finding},
 };
 use bson::{Timestamp, doc};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -36,7 +36,7 @@ pub(super) async fn follow_until_cutover(session: &mut Session<'_>) -> Result {
     let Sides { target, direction, .. } = session.sides;
     if direction == Direction::Reverse && !target.has_login {
         // Only a role lets a client pass the block.
-        block_writes(target, false).await.or_else(ignore_refusal)?;
+        lift_block(target).await?;
         runner
             .warn(finding("MongoDB", "no longer blocks writes, because this client has no login"));
     }
@@ -50,9 +50,7 @@ pub(super) async fn follow_until_cutover(session: &mut Session<'_>) -> Result {
         if request.cutover.is_none() {
             unblock(session).await?;
         }
-        if session.checkpoint.cutover == CutoverStep::None {
-            catch_up(session, if request.cutover.is_some() { ROUNDS_MAX } else { 1 }).await?;
-        }
+        catch_up(session, if request.cutover.is_some() { ROUNDS_MAX } else { 1 }).await?;
         let Some(options) = request.cutover else {
             runner.serve(request, None).await?;
             continue;
@@ -60,16 +58,10 @@ pub(super) async fn follow_until_cutover(session: &mut Session<'_>) -> Result {
         began = Instant::now();
         runner.progress(Phase::CuttingOver, 0, 0);
         match close_source(session, options).await {
-            Err(refusal) if !refusal.is_transient => {
-                // The session may have stopped in the middle of a turn, so it saves nothing more.
-                if !options.clients_stopped {
-                    block_writes(session.sides.source, false).await.or_else(ignore_refusal)?;
-                }
-                runner.serve(request, Some(refusal)).await?;
-                return Err(Error::transient("the cut-over was refused"));
-            }
-            closed => closed?,
+            Ok(time) => session.checkpoint.cutover = CutoverStep::Opening(time),
+            Err(error) => return Err(give_up(session, request, error).await?),
         }
+        session.save().await.map_err(|it| it.about("the source stays closed"))?;
     }
     open_target(session).await?;
     runner.update(|it| it.cutover_ms = Some(began.elapsed().as_millis() as i64));
@@ -103,42 +95,68 @@ async fn hurry(session: &mut Session<'_>) -> Result {
         return Ok(());
     }
     let note = doc! {"appendOplogNote": 1, "data": {"msg": "the cut-over of a migration"}};
-    session.sides.source.run("admin", note).await.map(drop).or_else(ignore_refusal)
+    unless_refused(session.sides.source.run("admin", note).await).map(drop)
 }
 
-fn ignore_refusal(error: Error) -> Result {
-    if error.is_transient { Err(error) } else { Ok(()) }
+/// Lets applications write to the source again after a cut-over has failed, and returns the error that
+/// ends the session. That may have stopped in the middle of a turn, so it saves nothing more.
+async fn give_up(session: &Session<'_>, request: Request, error: Error) -> Result<Error> {
+    let Sides { source, runner, .. } = session.sides;
+    if !error.is_transient {
+        // If another runner has taken over, the block is its own.
+        runner.hold_lease().await.or_else(|it| if it.is_transient { Ok(()) } else { Err(it) })?;
+    }
+    if session.checkpoint.cutover == CutoverStep::Blocked {
+        lift_block(source).await?;
+    }
+    if error.is_transient {
+        return Ok(error);
+    }
+    runner.serve(request, Some(error)).await?;
+    Ok(Error::transient("the cut-over was refused"))
 }
 
-async fn block_writes(mongodb: &Server, is_blocked: bool) -> Result {
-    let command = doc! {"setUserWriteBlockMode": 1, "global": is_blocked};
-    mongodb.run("admin", command).await.map(drop)
+async fn lift_block(mongodb: &Server) -> Result {
+    let command = doc! {"setUserWriteBlockMode": 1, "global": false};
+    unless_refused(mongodb.run("admin", command).await).map(drop)
+}
+
+/// Blocks the writes of applications, unless an operator or an earlier migration has done that.
+async fn block(session: &mut Session<'_>, options: Cutover) -> Result {
+    let (source, stop_them) =
+        (session.sides.source, "stop the applications, and add --clients-stopped");
+    if source.is_millpond {
+        return Err(Error::fatal("Millpond cannot block the writes of applications", stop_them));
+    } else if session.checkpoint.cutover == CutoverStep::None && source.is_blocked().await? {
+        return Ok(());
+    } else if !options.blocks_all
+        && let Some(name) = left_behind(source, session.selection()).await?
+    {
+        let message =
+            format!("MongoDB can block only all writes, also those to {name}, which stays there");
+        return Err(Error::fatal(message, format!("add --block-all, or {stop_them}")));
+    }
+    session.checkpoint.cutover = CutoverStep::Blocked;
+    session.save().await?;
+    let blocked = source.run("admin", doc! {"setUserWriteBlockMode": 1, "global": true}).await;
+    blocked.map(drop).map_err(|it| it.about("blocking writes").advise(stop_them))
 }
 
 /// Lifts the block of a cut-over that has not happened.
 async fn unblock(session: &mut Session<'_>) -> Result {
     if session.checkpoint.cutover == CutoverStep::Blocked {
-        block_writes(session.sides.source, false).await.or_else(ignore_refusal)?;
+        lift_block(session.sides.source).await?;
         session.checkpoint.cutover = CutoverStep::None;
         session.save().await?;
     }
     Ok(())
 }
 
-/// Ends the writes at the source, and makes the target equal to it.
-async fn close_source(session: &mut Session<'_>, options: Cutover) -> Result {
-    let (sides, stop_them) = (session.sides, "stop the applications, and add --clients-stopped");
+/// Ends the writes at the source, and makes the target equal to it. Returns the target's time then.
+async fn close_source(session: &mut Session<'_>, options: Cutover) -> Result<Timestamp> {
+    let sides = session.sides;
     if !options.clients_stopped {
-        if sides.direction == Direction::Reverse {
-            return Err(Error::fatal(
-                "Millpond cannot block the writes of applications",
-                stop_them,
-            ));
-        }
-        session.checkpoint.cutover = CutoverStep::Blocked;
-        session.save().await?;
-        let advise = |error| Error { advice: stop_them.into(), ..error };
-        block_writes(sides.source, true).await.map_err(|it| advise(it.about("blocking writes")))?;
+        block(session, options).await?;
     }
     let blocked = Instant::now();
     drain(session).await?;
@@ -149,7 +167,12 @@ async fn close_source(session: &mut Session<'_>, options: Cutover) -> Result {
         match shape.transfer() {
             Transfer::None => {}
             Transfer::AtCutover => {
-                let interim = session.interim(shape);
+                let is_forward = sides.direction == Direction::Forward;
+                let interim = if is_forward && shape.is_series() {
+                    shape.lasting()
+                } else {
+                    session.interim(shape)
+                };
                 interim.recreate(sides).await?;
                 interim.impose(sides).await?;
                 session.documents(name).copy_in_order().await?;
@@ -162,7 +185,10 @@ async fn close_source(session: &mut Session<'_>, options: Cutover) -> Result {
                     tokio::try_join!(sides.source.count(name), sides.target.count(name))?;
                 let known = session.checkpoint.collections.entry(name.clone()).or_default();
                 if known.step == Step::Follow && (options.verifies_all || theirs != ours) {
-                    known.begin(Step::Verify);
+                    // On the way back, a document that only MongoDB has is the only one of its kind.
+                    if options.verifies_all || sides.direction == Direction::Forward {
+                        known.begin(Step::Verify);
+                    }
                     doubtful.extend((!shape.expires()).then_some(name));
                 }
             }
@@ -177,7 +203,10 @@ async fn close_source(session: &mut Session<'_>, options: Cutover) -> Result {
             tokio::try_join!(sides.source.count_exactly(name), sides.target.count_exactly(name))?;
         if theirs != ours {
             let message = format!("{name} has {theirs} documents, and its copy {ours}");
-            return Err(Error::fatal(message, "stop all clients that write to either"));
+            return Err(Error::fatal(
+                message,
+                "stop all clients that write to either, save what only the copy has, and add --verify-all",
+            ));
         }
     }
     if unbuilt.is_some()
@@ -195,9 +224,10 @@ async fn close_source(session: &mut Session<'_>, options: Cutover) -> Result {
             "try again later",
         ));
     }
+    let time = drain(session).await?;
     check_silence(session)?;
-    session.checkpoint.cutover = CutoverStep::Opening(sides.target.time().await?);
-    session.save().await
+    complete(session, time).await?;
+    sides.target.time().await
 }
 
 /// Applies the events up to the present, and returns that time.
@@ -245,7 +275,7 @@ async fn open_target(session: &mut Session<'_>) -> Result {
     let sides = session.sides;
     sides.runner.progress(Phase::CuttingOver, 0, 0);
     if sides.direction == Direction::Reverse {
-        return block_writes(sides.target, false).await.or_else(ignore_refusal);
+        return lift_block(sides.target).await;
     }
     if session.shapes.is_empty() {
         session.list().await?;

@@ -32,7 +32,7 @@ impl Key {
 
     fn show(&self) -> String {
         let document = self.document().ok().and_then(|it| bson::Document::try_from(it).ok());
-        document.unwrap_or_default().to_string()
+        format!("{:.200}", document.unwrap_or_default().to_string())
     }
 }
 
@@ -183,7 +183,7 @@ impl Documents<'_> {
             kept if kept == count || self.expires => Ok(()),
             kept => Err(Error::fatal(
                 format!("{}: {kept} of {count} documents were kept", self.name),
-                "",
+                "enlarge the collection with collMod, or leave it out with --exclude",
             )),
         }
     }

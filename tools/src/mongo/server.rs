@@ -1,7 +1,7 @@
 //! Commands on MongoDB or Millpond. The driver repeats none of them; the runner does.
 
 use crate::{
-    error::{Error, Result},
+    error::{Error, Result, unless_refused},
     runner::Runner,
 };
 use bson::{Bson, Document, RawDocument, RawDocumentBuf, Timestamp, doc, rawdoc};
@@ -14,7 +14,10 @@ use mongodb::{
         ReadPreference, ServerAddress, Tls, TlsOptions,
     },
 };
-use std::time::Duration;
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
 
 /// Codes of MongoDB's errors.
 pub(super) mod code {
@@ -33,18 +36,17 @@ pub(super) mod code {
 }
 
 const SELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long after it was sent a write may take effect at Millpond, and how far its clocks may differ.
+const WRITE_TIME_MAX: Duration = Duration::from_secs(5);
+const CLOCK_MARGIN: Duration = Duration::from_secs(1);
+/// That of MongoDB 8.0.
+const WIRE_VERSION_8: i64 = 25;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Direction {
     /// From MongoDB to Millpond.
     Forward,
     Reverse,
-}
-
-impl Direction {
-    pub(crate) fn of(is_reverse: bool) -> Self {
-        if is_reverse { Self::Reverse } else { Self::Forward }
-    }
 }
 
 /// A replica set, a sharded cluster, or Millpond.
@@ -54,6 +56,9 @@ pub(super) struct Server {
     pub(super) has_login: bool,
     /// The arguments of an insert or an update.
     pub(super) store_arguments: RawDocumentBuf,
+    pub(super) is_millpond: bool,
+    /// When the last write was sent, if this process knows that.
+    last_write: Cell<Option<Instant>>,
 }
 
 /// Splits the full name of a collection.
@@ -113,9 +118,7 @@ impl Server {
             let login = Credential::builder().username(user).password(password);
             login.mechanism(AuthMechanism::ScramSha256).build()
         });
-        let mut server = Self::connect("Millpond", options).await?;
-        extend(&mut server.store_arguments, &rawdoc! {"bypassEmptyTsReplacement": true});
-        Ok(server)
+        Ok(Self { is_millpond: true, ..Self::connect("Millpond", options).await? })
     }
 
     async fn connect(name: &'static str, mut options: ClientOptions) -> Result<Self> {
@@ -123,13 +126,71 @@ impl Server {
         options.server_selection_timeout.get_or_insert(SELECTION_TIMEOUT);
         options.selection_criteria = Some(ReadPreference::Primary.into());
         options.read_concern = Some(ReadConcern::majority());
-        let server = Self {
+        let mut server = Self {
             name,
             has_login: options.credential.is_some(),
             client: Client::with_options(options).map_err(|error| failure(name, error))?,
             store_arguments: rawdoc! {"bypassDocumentValidation": true},
+            is_millpond: false,
+            last_write: Cell::default(),
         };
-        server.run("admin", doc! {"ping": 1}).await.map(|_| server)
+        if integer(&server.hello().await?, "maxWireVersion") >= Some(WIRE_VERSION_8) {
+            extend(&mut server.store_arguments, &rawdoc! {"bypassEmptyTsReplacement": true});
+        }
+        Ok(server)
+    }
+
+    async fn hello(&self) -> Result<Document> {
+        self.run("admin", doc! {"hello": 1}).await
+    }
+
+    /// Returns the `notAfterMS` of a write that is about to be sent.
+    async fn write_limit_ms(&self) -> Result<i64> {
+        let now_ms = self.hello().await?.get_datetime("localTime")?.timestamp_millis();
+        self.last_write.set(Some(Instant::now()));
+        Ok(now_ms + WRITE_TIME_MAX.as_millis() as i64)
+    }
+
+    /// Waits until no earlier write can take effect. One may wait in a node that is paused, and would
+    /// replace a newer document.
+    pub(super) async fn await_late_writes(&self) {
+        let sent = self.last_write.get().unwrap_or_else(Instant::now);
+        self.last_write.set(Some(sent));
+        tokio::time::sleep_until((sent + WRITE_TIME_MAX + CLOCK_MARGIN).into()).await;
+    }
+
+    /// Returns the time of an entry that stays in the oplog of a replica set, whatever fails.
+    pub(super) async fn anchor(&self) -> Result<Option<Timestamp>> {
+        let hello = self.hello().await?;
+        let time = hello.get_document("lastWrite").and_then(|it| it.get_document("majorityOpTime"));
+        Ok(time.and_then(|it| it.get_timestamp("ts")).ok())
+    }
+
+    /// Whether the oplog has no entry of this time, as far as this user may know.
+    pub(super) async fn has_lost(&self, anchor: Timestamp) -> Result<bool> {
+        let filter = rawdoc! {"ts": {"$gte": anchor, "$lte": anchor}};
+        let find = rawdoc! {"find": "oplog.rs", "filter": filter, "projection": {"ts": 1}};
+        Ok(unless_refused(self.list("local", find).await)?.is_some_and(|it| it.is_empty()))
+    }
+
+    /// Whether MongoDB blocks writes, as far as this user may know.
+    pub(super) async fn is_blocked(&self) -> Result<bool> {
+        let blocks = self.list("config", rawdoc! {"find": "user_writes_critical_sections"}).await;
+        Ok(unless_refused(blocks)?.is_some_and(|it| !it.is_empty()))
+    }
+
+    /// Whether the user has a right on any resource.
+    pub(super) async fn may(&self, action: &str) -> Result<bool> {
+        let status =
+            self.run("admin", doc! {"connectionStatus": 1, "showPrivileges": true}).await?;
+        let privileges =
+            status.get_document("authInfo")?.get_array("authenticatedUserPrivileges")?;
+        let mut actions = privileges
+            .iter()
+            .filter_map(|it| it.as_document()?.get_array("actions").ok())
+            .flatten();
+        Ok(!self.has_login
+            || actions.any(|it| it.as_str().is_some_and(|it| it == action || it == "anyAction")))
     }
 
     pub(super) fn failure(&self, error: mongodb::error::Error) -> Error {
@@ -171,14 +232,14 @@ impl Server {
     /// Returns the number of documents that a scan finds.
     pub(super) async fn count_exactly(&self, namespace: &str) -> Result<i64> {
         let (database, collection) = split(namespace);
-        let count = doc! {"count": collection, "query": {"_id": {"$exists": true}}};
+        let count = doc! {"count": collection, "query": {"no such field": {"$exists": false}}};
         Ok(integer(&self.run(database, count).await?, "n").unwrap_or(0))
     }
 
     /// Returns a time that no acknowledged write follows. The command reaches every shard.
     pub(super) async fn time(&self) -> Result<Timestamp> {
-        let is_router = self.run("admin", doc! {"hello": 1}).await?.get_str("msg").is_ok();
-        let command = doc! {"listDatabases": 1, "nameOnly": !is_router || self.name == "Millpond"};
+        let is_router = self.hello().await?.get_str("msg").is_ok();
+        let command = doc! {"listDatabases": 1, "nameOnly": !is_router || self.is_millpond};
         self.run("admin", command).await?.get_timestamp("operationTime").map_err(|_| {
             let message =
                 format!("{} is a standalone server, which has no change streams", self.name);
@@ -199,7 +260,7 @@ fn failure(server: &str, error: mongodb::error::Error) -> Error {
                 |cause| format!("no server can be reached: {cause}"),
             );
             Error {
-                advice: "check the address, and that the server runs".into(),
+                advice: "check the address with its replicaSet, and that the server runs".into(),
                 ..Error::transient(message)
             }
         }
@@ -249,6 +310,9 @@ impl Sides<'_> {
         database: &str,
         mut command: RawDocumentBuf,
     ) -> Result<Vec<(usize, Error)>> {
+        if self.target.is_millpond {
+            extend(&mut command, &rawdoc! {"notAfterMS": self.target.write_limit_ms().await?});
+        }
         self.runner.hold_lease().await?;
         extend(&mut command, &rawdoc! {"writeConcern": {"w": "majority"}});
         let reply = self.target.client.database(database).run_raw_command(command).await;

@@ -4,12 +4,12 @@ use super::{
     changes::{Batch, Changes, Position},
     checkpoint::{Checkpoint, Collection, Step},
     documents::Documents,
-    server::{Direction, Sides, code, split},
-    shape::{Shape, Transfer},
+    server::{Direction, Sides, code},
+    shape::{Shape, Transfer, holds_documents, is_selected},
 };
 use crate::{
     error::{Error, Result},
-    runner::now_ms,
+    runner::{finding, now_ms},
 };
 use bson::Timestamp;
 use futures_util::future::{try_join, try_join_all};
@@ -116,6 +116,17 @@ impl<'a> Session<'a> {
         if Instant::now() >= self.next_reconcile {
             self.reconcile().await?;
         }
+        let Err(error) = self.move_documents().await else { return Ok(()) };
+        // An index that the source has just dropped may have refused a document.
+        let is_outdated = async || {
+            Shape::all(self.sides.source, self.selection()).await.map(|all| {
+                all.iter().any(|it| self.shapes.get(&it.name).is_some_and(|known| known != it))
+            })
+        };
+        Err(Error { is_transient: error.is_transient || is_outdated().await?, ..error })
+    }
+
+    async fn move_documents(&mut self) -> Result {
         let has_pages = self.move_pages().await?;
         // Changes get as much time as the pages, so that the source's history does not run out.
         let began = Instant::now();
@@ -156,11 +167,12 @@ impl<'a> Session<'a> {
         if self.sides.direction == Direction::Forward { shape.closed() } else { shape.clone() }
     }
 
-    /// Creates, drops and alters the collections of the target. Returns why a unique index is not
+    /// Creates, drops and alters the collections of the target. Returns why an index is not
     /// built yet, if one is not.
     pub(super) async fn reconcile(&mut self) -> Result<Option<Error>> {
         let began = Instant::now();
         self.list().await?;
+        self.check_history().await?;
         self.next_reconcile = Instant::now() + RECONCILE_INTERVAL_MIN.max(20 * began.elapsed());
         let gone = self.checkpoint.collections.keys().filter(|it| !self.shapes.contains_key(*it));
         let gone = Vec::from_iter(gone.cloned());
@@ -171,7 +183,11 @@ impl<'a> Session<'a> {
             self.save().await?;
         }
         for name in &gone {
-            self.sides.drop(name).await?;
+            if is_selected(self.selection(), name) {
+                self.sides.drop(name).await?;
+            } else {
+                self.sides.runner.warn(finding(name, "is no longer selected: drop its copy"));
+            }
             self.checkpoint.collections.remove(name);
         }
         let (mut has_changed, mut unbuilt) = (!gone.is_empty(), None);
@@ -188,13 +204,40 @@ impl<'a> Session<'a> {
                     self.replace(&shape.name);
                     return self.save().await.and(Err(Error { is_transient: true, ..error }));
                 }
-                Err(error) => return Err(error),
+                Err(error) if error.is_transient || error.is(code::UNAUTHORIZED) => {
+                    return Err(error);
+                }
+                // So it may have other documents that an index refuses.
+                Err(error) => {
+                    self.sides.runner.warn(finding("postponed", &error.message));
+                    unbuilt = Some(error);
+                }
             }
         }
         if has_changed {
             self.save().await?;
         }
+        if unbuilt.is_none() {
+            self.sides.runner.update(|it| it.warnings.retain(|it| it.subject != "postponed"));
+        }
         Ok(unbuilt)
+    }
+
+    /// Fails if the source was restored or replaced. Its change stream would just go on.
+    async fn check_history(&mut self) -> Result {
+        let source = self.sides.source;
+        let next = source.anchor().await?;
+        if let Some(anchor) = self.checkpoint.anchor.filter(|_| next.is_some())
+            && source.has_lost(anchor).await?
+        {
+            let message = "MongoDB's oplog lacks an entry that it had: it was restored or replaced, or has moved on";
+            return Err(Error::fatal(
+                message,
+                "to replace the copy by what it has now, add --restart",
+            ));
+        }
+        self.checkpoint.anchor = next;
+        Ok(())
     }
 
     /// Notes new collections, and those that another has replaced. Returns whether there are any.
@@ -202,13 +245,14 @@ impl<'a> Session<'a> {
         let mut has_changed = false;
         for (name, shape) in &self.shapes {
             match self.checkpoint.collections.get_mut(name) {
-                Some(known) if known.uuid.is_none() || known.uuid == shape.uuid => {
+                Some(known)
+                    if known.transfer == shape.transfer()
+                        && (known.uuid.is_none() || known.uuid == shape.uuid) =>
+                {
                     known.uuid.clone_from(&shape.uuid);
                     continue;
                 }
-                None if self.sides.target.count(name).await? > 0
-                    && shape.transfer() != Transfer::None =>
-                {
+                None if holds_documents(self.sides.target, name).await? => {
                     let message =
                         format!("{name} has documents at {} already", self.sides.target.name);
                     return Err(Error::fatal(
@@ -218,7 +262,11 @@ impl<'a> Session<'a> {
                 }
                 _ => has_changed = true,
             }
-            let new = Collection { uuid: shape.uuid.clone(), ..Collection::default() };
+            let new = Collection {
+                uuid: shape.uuid.clone(),
+                transfer: shape.transfer(),
+                ..Collection::default()
+            };
             self.checkpoint.collections.insert(name.clone(), new);
         }
         Ok(has_changed)
@@ -299,7 +347,7 @@ impl<'a> Session<'a> {
 
     fn note(&mut self, Batch { keys, written, replaced, .. }: Batch) {
         for name in replaced {
-            if self.selection().contains(&[split(&name).0, &name]) {
+            if is_selected(self.selection(), &name) {
                 self.replace(&name);
                 self.touch(name);
             }
@@ -307,7 +355,7 @@ impl<'a> Session<'a> {
         for (name, keys) in keys {
             let shape = self.shapes.get(&name);
             // A TTL index deletes documents even after the clients have stopped.
-            if self.selection().contains(&[split(&name).0, &name])
+            if is_selected(self.selection(), &name)
                 && (written.contains(&name) || !shape.is_some_and(Shape::expires))
             {
                 self.touch(name.clone());

@@ -4,6 +4,7 @@ use super::server::{Server, Sides, code, split};
 use crate::error::{Error, Result};
 use bson::{Binary, Bson, Document, doc, rawdoc};
 use millpond_migration::Selection;
+use serde::{Deserialize, Serialize};
 
 const INTERNAL_DATABASES: [&str; 3] = ["admin", "config", "local"];
 const EXPIRY: &str = "expireAfterSeconds";
@@ -13,9 +14,10 @@ const NEVER_S: i32 = i32::MAX;
 const GUARD: &str = "the migration has not cut over yet";
 
 /// How the documents of a collection move.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Transfer {
     /// By pages and by changes.
+    #[default]
     Live,
     /// During the cut-over, because it has no change stream, or its order of insertion matters.
     AtCutover,
@@ -33,27 +35,48 @@ pub(super) struct Shape {
     pub(super) indexes: Vec<Document>,
 }
 
+/// Returns the full names of the users' collections, each with its entry in `listCollections`.
+pub(super) async fn list(server: &Server) -> Result<Vec<(String, Document)>> {
+    // Fails without the right to see all, where the default would hide some.
+    let list = doc! {"listDatabases": 1, "nameOnly": true, "authorizedDatabases": false};
+    let (listed, mut all) = (server.run("admin", list).await?, Vec::new());
+    let databases = listed.get_array("databases")?.iter();
+    let databases = databases.filter_map(|it| it.as_document()?.get_str("name").ok());
+    for database in databases.filter(|it| !INTERNAL_DATABASES.contains(it)) {
+        for listed in server.list(database, rawdoc! {"listCollections": 1}).await? {
+            let collection = listed.get_str("name")?;
+            let is_internal = collection.starts_with("tmp.agg_out.")
+                || collection.starts_with("system.") && collection != "system.js";
+            all.extend(
+                (!is_internal).then(|| format!("{database}.{collection}")).zip(Some(listed)),
+            );
+        }
+    }
+    Ok(all)
+}
+
+pub(super) fn is_selected(selection: &Selection, name: &str) -> bool {
+    selection.contains(&[split(name).0, name])
+}
+
+/// Returns the name of a collection that does not move.
+pub(super) async fn left_behind(server: &Server, selection: &Selection) -> Result<Option<String>> {
+    Ok(list(server).await?.into_iter().map(|it| it.0).find(|it| !is_selected(selection, it)))
+}
+
+/// Whether dropping this name would delete documents.
+pub(super) async fn holds_documents(server: &Server, name: &str) -> Result<bool> {
+    let found = Shape::of(server, name).await?;
+    Ok(found.is_none_or(|it| it.transfer() != Transfer::None) && server.count(name).await? > 0)
+}
+
 impl Shape {
     /// Returns the selected collections of a server.
     pub(super) async fn all(server: &Server, selection: &Selection) -> Result<Vec<Self>> {
-        // Fails without the right to see all, where the default would hide some.
-        let list = doc! {"listDatabases": 1, "nameOnly": true, "authorizedDatabases": false};
-        let (listed, mut all) = (server.run("admin", list).await?, Vec::new());
-        let databases = listed.get_array("databases")?.iter().filter_map(Bson::as_document);
-        for database in databases.filter_map(|it| it.get_str("name").ok()) {
-            if INTERNAL_DATABASES.contains(&database) {
-                continue;
-            }
-            for listed in server.list(database, rawdoc! {"listCollections": 1}).await? {
-                let collection = listed.get_str("name")?;
-                let is_internal = collection.starts_with("tmp.agg_out.")
-                    || collection.starts_with("system.") && collection != "system.js";
-                if !is_internal
-                    && selection.contains(&[database, &format!("{database}.{collection}")])
-                {
-                    all.extend(Self::read(server, database, &listed).await?);
-                }
-            }
+        let mut all = Vec::new();
+        for (name, listed) in list(server).await?.iter().filter(|it| is_selected(selection, &it.0))
+        {
+            all.extend(Self::read(server, split(name).0, listed).await?);
         }
         Ok(all)
     }
@@ -107,10 +130,7 @@ impl Shape {
         let is_capped = self.options.get_bool("capped").unwrap_or(false);
         if self.options.contains_key("viewOn") {
             Transfer::None
-        } else if is_capped
-            || self.options.contains_key("timeseries")
-            || split(&self.name).1 == "system.js"
-        {
+        } else if is_capped || self.is_series() || split(&self.name).1 == "system.js" {
             Transfer::AtCutover
         } else {
             Transfer::Live
@@ -121,15 +141,28 @@ impl Shape {
         self.indexes.iter().chain([&self.options]).any(|it| it.contains_key(EXPIRY))
     }
 
-    /// Returns the shape before the cut-over: nothing expires, and applications can neither insert
-    /// nor update.
-    pub(super) fn closed(&self) -> Self {
-        let mut closed = self.clone();
-        closed.options.remove(EXPIRY);
-        for index in closed.indexes.iter_mut().filter(|it| it.contains_key(EXPIRY)) {
+    /// Returns the shape in which nothing expires.
+    pub(super) fn lasting(&self) -> Self {
+        let mut lasting = self.clone();
+        lasting.options.remove(EXPIRY);
+        for index in lasting.indexes.iter_mut().filter(|it| it.contains_key(EXPIRY)) {
             index.insert(EXPIRY, NEVER_S);
         }
-        if self.transfer() == Transfer::Live {
+        lasting
+    }
+
+    pub(super) fn is_series(&self) -> bool {
+        self.options.contains_key("timeseries")
+    }
+
+    /// Returns the shape before the cut-over: nothing expires, and applications can neither insert
+    /// nor update. A time series can have no validator, so a plain collection holds its name.
+    pub(super) fn closed(&self) -> Self {
+        let mut closed = self.lasting();
+        if self.is_series() {
+            (closed.options, closed.indexes) = Default::default();
+        }
+        if self.transfer() != Transfer::None && split(&self.name).1 != "system.js" {
             closed.options.insert("validator", doc! {GUARD: {"$exists": true}});
             closed.options.remove("validationLevel");
             closed.options.remove("validationAction");
@@ -152,7 +185,10 @@ impl Shape {
                 ..Error::transient(message)
             });
         };
-        if self.transfer() == Transfer::None {
+        // A cut-over that was refused may have left a time series.
+        let is_closed =
+            self.options.get_document("validator").is_ok_and(|it| it.contains_key(GUARD));
+        if self.transfer() == Transfer::None || is_closed && found.is_series() {
             return if found.options == self.options { Ok(()) } else { self.recreate(sides).await };
         }
         self.impose_indexes(sides, &found.indexes).await?;

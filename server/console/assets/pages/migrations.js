@@ -14,15 +14,18 @@ async function load(signal) {
   return reply.cursor.firstBatch;
 }
 
-function Migration({ of: { _id: name, source, isReverse, status, nowMs } }) {
+function Migration({ of: { _id: name, source, isReverse, selection, status, nowMs } }) {
   const { phase, done, total, secondsLeft, currentMs, problem, refusal, warnings } = status;
   const isStopped = phase !== "done" && nowMs - status.timeMs > SILENCE_MS_MAX;
   const tone = { following: "good", done: "good" }[phase] ?? "info";
+  const flag = isReverse ? " --clients-stopped" : "";
   const facts = {
     State: html`<${Badge} tone=${isStopped || problem ? "bad" : tone}>
       ${isStopped ? "not running" : phase.replace("-", " ")}
     <//>`,
     [isReverse ? "To" : "From"]: source,
+    ...(selection.include.length > 0 && { Includes: selection.include.join(", ") }),
+    ...(selection.exclude.length > 0 && { Excludes: selection.exclude.join(", ") }),
     ...(["copying", "verifying"].includes(phase) && {
       Progress: `${count(done)} of ${count(Math.max(total, done))} (${percent(done / Math.max(total, done, 1))})`,
       "Time left": duration(secondsLeft === null || isStopped ? null : secondsLeft * 1000),
@@ -36,11 +39,11 @@ function Migration({ of: { _id: name, source, isReverse, status, nowMs } }) {
     ${isStopped &&
     html`<${Notice} tone="bad">Repeat the command that has started it. It then continues.<//>`}
     ${problem && html`<${Notice} tone="bad">${problem}<//>`}
-    ${refusal && html`<${Notice} tone="warn">The last cut-over was refused: ${refusal}<//>`}
+    ${refusal && html`<${Notice} tone="warn">The last request was refused: ${refusal}<//>`}
     ${warnings.map(({ subject, text }) => html`<${Notice} tone="warn">${subject}: ${text}<//>`)}
     ${phase === "following" &&
     !isStopped &&
-    html`<p class="muted">It is ready for <code>millpond migrate cutover ${name}</code>.</p>`}
+    html`<p class="muted">It is ready for <code>millpond migrate cutover ${name}${flag}</code>.</p>`}
   <//>`;
 }
 

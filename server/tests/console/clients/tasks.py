@@ -264,7 +264,8 @@ def stopped_migration_is_shown(ui):
     ui.open("migrations")
     ui.sees("There are no migrations.")
     status = {"timeMs": Int64(0), "phase": "copying", "done": Int64(1), "total": Int64(4), "warnings": []}
-    SHOP.client.config.migrations.insert_one({"_id": "old", "source": "mongodb://db1", "status": status})
+    selection = {"include": ["shop"], "exclude": []}
+    SHOP.client.config.migrations.insert_one({"_id": "old", "source": "mongodb://db1", "selection": selection, "status": status})
     ui.sees("1 of 4")
     ui.sees("Repeat the command that has started it.")
 

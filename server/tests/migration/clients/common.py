@@ -40,12 +40,12 @@ class Runner:
         self.server, self.name, self.script, self.variables = server, name, script, variables
         self.log = server.directory / f"{name}.log"
 
-    def record(self):
+    def record(self, collection="migrations"):
         with MongoClient(self.server.address, directConnection=True) as client:
-            return client.config.migrations.find_one({"_id": self.name}) or {}
+            return client.config[collection].find_one({"_id": self.name}) or {}
 
     def start(self):
-        """Returns once this process is the runner."""
+        """Returns once this process is the runner and, for MongoDB, has waited for the writes of the last."""
         former = self.record().get("runner")
         with open(self.log, "a") as log:
             self.process = subprocess.Popen(
@@ -53,6 +53,9 @@ class Runner:
                 env=environment(self.server) | self.variables, stdout=log, stderr=log,
             )
         until(lambda: self.process.poll() is not None or self.record().get("runner") != former)
+        if self.name == "mongodb":
+            saved = self.record("migrationCheckpoints")
+            until(lambda: self.process.poll() is not None or self.record("migrationCheckpoints") != saved)
         assert not self.process.poll(), f"the runner ended with {self.process.returncode}"
 
     def kill(self):

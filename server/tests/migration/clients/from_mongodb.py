@@ -158,14 +158,31 @@ def check_names_all_obstacles(server, mongodb, source, target):
     source.bad.command("create", "scripted", viewOn="taken", pipeline=[{"$set": {"n": script}}])
     source.bad.taken.insert_one({})
     target.bad.taken.insert_one({})
+    source.bad.command("create", "report", viewOn="taken", pipeline=[])
+    target.bad.report.insert_one({})
+    watching = target.watch()
     source.bad.events.insert_one({})
     shell(server, "millpond topic create bad.events")
     output = shell(server, f"millpond migrate mongodb '{mongodb.uri}' --skip-users", 1)
-    for text in ["bad.taken: Millpond has documents", "bad.events: Millpond has a topic", "bad.scripted: its options"]:
+    for text in ["bad.taken: Millpond has documents", "bad.report: Millpond has documents",
+                 "bad.events: Millpond has a topic", "bad.scripted: its options"]:
         assert text in output, output
-    assert target.list_database_names() == ["admin", "bad"]
+    assert watching.try_next() is None and target.config.list_collection_names(filter={"name": {"$regex": "Check"}}) == []
     unreachable = "millpond migrate mongodb 'mongodb://127.0.0.1:1/?serverSelectionTimeoutMS=100'"
     assert "check the address" in shell(server, unreachable, 69)
+
+
+def change_shapes_behind_the_runner(server, mongodb, shop, runner):
+    shop.repaired.insert_one({"_id": 1, "at": [500, 500]})
+    shop.command("create", "changeling", viewOn="orders", pipeline=[])
+    shell(server, "millpond migrate wait")
+    runner.kill()
+    shop.repaired.replace_one({"_id": 1}, {"at": {}})
+    shop.repaired.create_index([("at", "2dsphere")])
+    shop.changeling.drop()
+    shop.changeling.insert_one({})
+    assert "another selection" in shell(server, f"millpond migrate mongodb '{mongodb.uri}' --include scratch", 1)
+    runner.start()
 
 
 def move(server, mongodb, source, target, rng):
@@ -180,7 +197,10 @@ def move(server, mongodb, source, target, rng):
             runner.start()
         shell(server, guide(GUIDE, "Copy and follow", 1))
         assert not runner.status()["stopped"]
-        refused(INVALID_DOCUMENT, lambda: target.shop.orders.insert_one({}))
+        for name in ["orders", "log", "readings"]:
+            refused(INVALID_DOCUMENT, lambda: target.shop[name].insert_one({"t": LONG_AGO}))
+        change_shapes_behind_the_runner(server, mongodb, source.shop, runner)
+        assert "add --block-all" in shell(server, "millpond migrate cutover", 1)
         assert target.shop.sessions.index_information()["at_1"]["expireAfterSeconds"] > 3600
         assert "still" in shell(server, "millpond migrate cutover --clients-stopped", 1)
         target.shop.clustered.delete_one({"_id": 7})
@@ -201,6 +221,10 @@ def move_back(server, mongodb, source, target):
     application = Application(target, 2)
     application.start()
     target.shop.added.insert_one({"_id": "after the cut-over"})
+    for database in [target.shop, target.unrelated]:
+        database.purged.insert_one({})
+        database.purged.drop()
+        database.command("purgeCollection", "purged")
     with Runner(server, "mongodb-reverse", guide(GUIDE, "Keep the way back open"), URI=mongodb.uri) as runner:
         for _ in range(2):
             shell(server, "millpond migrate wait")
@@ -208,10 +232,14 @@ def move_back(server, mongodb, source, target):
             runner.start()
         assert "--clients-stopped" in shell(server, "millpond migrate cutover", 1)
         application.stop()
+        source.shop.mixed.insert_one({"_id": "only at MongoDB"})
+        assert "--verify-all" in shell(server, guide(GUIDE, "Keep the way back open", 1), 1)
+        assert source.shop.mixed.delete_one({"_id": "only at MongoDB"}).deleted_count == 1
         print(shell(server, guide(GUIDE, "Keep the way back open", 1)))
         assert runner.process.wait() == 0
     assert_equal(mongodb.uri, server.address)
     source.shop.orders.insert_one({})
+    assert "no migration" in shell(server, "millpond migrate cutover mongodb", 1)
 
 
 with tempfile.TemporaryDirectory() as directory:
