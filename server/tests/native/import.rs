@@ -4,6 +4,7 @@ use crate::harness::Node;
 use bytes::{Bytes, BytesMut};
 use millpond_batch::{Builder, Compression, DecompressLimits, Producer, filter::retain, stamp};
 use millpond_client::{Client, NewTopic, OffsetSpec, ProducerRecord, messages::Import, setting};
+use std::time::Duration;
 
 /// Returns three records from this offset on.
 fn batch(offset: u64, producer: Option<Producer>) -> BytesMut {
@@ -46,6 +47,10 @@ async fn imported_records_keep_their_offsets_and_producers_follow() {
     let (next, mut damaged) = (FAR + 4, batch(FAR + 4, None));
     *damaged.last_mut().unwrap() ^= 1;
     let owned = batch(next, Some(Producer { id: 1, epoch: 0, base_sequence: 0 }));
+    import(&client, next, next, &[]).await.unwrap();
+    // A wrong checksum is retried until the time is up.
+    let hasty = Client::builder().bootstrap(&node.address()).api_timeout(Duration::from_secs(3));
+    let hasty = hasty.connect().await.unwrap();
     for (from, to, batches) in [
         (next + 1, next + 2, vec![]),
         (next, u64::MAX, vec![]),
@@ -54,7 +59,7 @@ async fn imported_records_keep_their_offsets_and_producers_follow() {
         (next, next + 3, vec![damaged]),
         (next, next + 3, vec![owned]),
     ] {
-        import(&client, from, to, &batches).await.unwrap_err();
+        import(&hasty, from, to, &batches).await.unwrap_err();
     }
     assert!(produce(&client).await.unwrap_err().to_string().contains("migration"));
     let end = client.admin().list_offsets("copy", &[(0, OffsetSpec::Latest)]).await.unwrap();
