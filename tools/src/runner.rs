@@ -24,6 +24,8 @@ const LEASE: Duration = Duration::from_secs(2);
 /// How long a status must stay the same before another runner takes over.
 const TAKEOVER: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_secs(1);
+/// How long the check outlasts an election or the start of a server.
+const CHECK_WAIT: Duration = Duration::from_secs(30);
 
 /// A kind of migration.
 pub(crate) trait Kind {
@@ -176,7 +178,18 @@ impl Runner {
     }
 
     async fn check(&self, kind: &impl Kind) -> Result {
-        let Findings { errors, warnings, summary } = kind.check(self).await?;
+        let began = Instant::now();
+        let Findings { errors, warnings, summary } = loop {
+            match kind.check(self).await {
+                // The server has responded, so the address is right.
+                Err(Error { is_transient: true, code: Some(_), .. })
+                    if began.elapsed() < CHECK_WAIT =>
+                {
+                    sleep(RETRY).await
+                }
+                result => break result?,
+            }
+        };
         warnings.iter().for_each(|it| self.terminal.finding("warning", it));
         errors.iter().for_each(|it| self.terminal.finding("error", it));
         if !errors.is_empty() {

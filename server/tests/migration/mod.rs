@@ -17,9 +17,11 @@ fn run(script: &str, tools: &[&str], more: &[&str]) {
     Program::python("migration", script, &args).env("PATH", &path).run();
 }
 
+/// Each kill takes ten seconds, so `KILLS=20` also needs `CLIENT_TIMEOUT_SECS=600`.
 #[test]
 fn replica_set_moves_under_writes_and_kills_and_goes_back() {
-    run("from_mongodb.py", &["bin/mongod"], &["0", "20"]);
+    let kills = std::env::var("KILLS").unwrap_or_else(|_| "6".into());
+    run("from_mongodb.py", &["bin/mongod"], &["0", &kills]);
 }
 
 #[test]

@@ -211,6 +211,25 @@ def refusals(server):
     assert "user billing" in shell(server, guide(GUIDE, "Check what can move"), BROKERS=BROKERS)
 
 
+def wait_needs_the_last_position(server):
+    settings, at = {"group.id": "careful"}, lambda offset: [TopicPartition("orders", 0, offset)]
+    theirs, ours = Consumer(KAFKA | settings), Consumer(MILLPOND | settings)
+    # The open transaction hides the offset of the one before, until it times out.
+    producer = Producer(KAFKA | {"transactional.id": "careful", "transaction.timeout.ms": 5000})
+    producer.init_transactions()
+    for offset in [5, 6]:
+        producer.begin_transaction()
+        producer.send_offsets_to_transaction(at(offset), theirs.consumer_group_metadata())
+        if offset == 5:
+            producer.commit_transaction()
+    shell(server, "millpond migrate wait")
+    assert ours.committed(at(0))[0].offset == 5
+    ours.commit(offsets=at(2), asynchronous=False)
+    assert "would read 3 records again" in shell(server, "millpond migrate wait", 1)
+    shell(server, "millpond group delete careful; millpond migrate wait")
+    assert ours.committed(at(0))[0].offset == 5
+
+
 def move(server, admin, rng):
     producers, early, late = Worker(producing(rng)), Group("early", "payments"), Group("late", "orders")
     for group in [early, late]:
@@ -228,6 +247,7 @@ def move(server, admin, rng):
                 shell(server, guide(GUIDE, "Move the consumers"))
                 early.start(MILLPOND, "error")
         shell(server, guide(GUIDE, "Move the consumers"))
+        wait_needs_the_last_position(server)
         assert produce(MILLPOND, "orders").code() == KafkaError.INVALID_RECORD
         aborting = Producer(MILLPOND | {"transactional.id": "too early", "log_level": 0})
         aborting.init_transactions()
