@@ -81,7 +81,7 @@ pub(super) struct Plan {
 impl Ledger {
     /// Returns the commits that bring a group up to date, as far as `copied` allows, and notes them.
     /// The ledger must be saved before they are made. With `renews`, all are made, so that their
-    /// retention begins anew.
+    /// retention starts again.
     pub(super) async fn plan(
         &mut self,
         admin: &Admin,

@@ -5,7 +5,7 @@ use super::{
     changes::{Changes, Position},
     checkpoint::Checkpoint,
     server::{Server, Sides, code, split},
-    shape::{self, Shape, Transfer, holds_documents, left_behind, name_of},
+    shape::{self, Shape, Transfer, holds_documents, is_selected, name_of},
     users,
 };
 use crate::{
@@ -61,7 +61,9 @@ pub(super) async fn check(sides: Sides<'_>) -> Result<Findings> {
     let names = Vec::from_iter(all.iter().flat_map(|(name, _)| [split(name).0, name]));
     let idle = runner.selection.idle_patterns(&names);
     found.warnings.extend(idle.map(|it| finding(it, "matches no database and no collection")));
-    found.warnings.extend(check_block(sides).await?);
+    let staying =
+        all.iter().map(|(name, _)| name.as_str()).find(|it| !is_selected(&runner.selection, it));
+    found.warnings.extend(check_block(source, staying).await?);
     Ok(found)
 }
 
@@ -146,8 +148,9 @@ async fn check_users(sides: Sides<'_>, found: &mut Findings) -> Result {
     Ok(())
 }
 
-/// Finds out whether the cut-over can block the writes of applications.
-async fn check_block(Sides { source, runner, .. }: Sides<'_>) -> Result<Option<Finding>> {
+/// Finds out whether the cut-over can block the writes of applications. `staying` is a collection
+/// that does not move.
+async fn check_block(source: &Server, staying: Option<&str>) -> Result<Option<Finding>> {
     let commands =
         unless_refused(source.run("admin", doc! {"listCommands": 1}).await)?.unwrap_or_default();
     let is_unknown =
@@ -155,8 +158,7 @@ async fn check_block(Sides { source, runner, .. }: Sides<'_>) -> Result<Option<F
     let text = if is_unknown || !source.may("setUserWriteBlockMode").await? {
         Some("this server or this user cannot block writes: stop the applications first, and add --clients-stopped".into())
     } else {
-        let name = left_behind(source, &runner.selection).await?;
-        name.map(|it| {
+        staying.map(|it| {
             format!(
                 "blocking writes would also hit {it}: it needs --block-all or --clients-stopped"
             )

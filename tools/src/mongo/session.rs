@@ -90,7 +90,7 @@ impl<'a> Session<'a> {
     /// Whether the target has all that the source had at this time.
     pub(super) fn has_reached(&self, time: Timestamp) -> bool {
         let is_current = |it: &Collection| it.step == Step::Follow && it.stale.is_empty();
-        self.reached >= (time, true) && self.checkpoint.collections.values().all(is_current)
+        self.has_applied(time) && self.checkpoint.collections.values().all(is_current)
     }
 
     pub(super) fn has_applied(&self, time: Timestamp) -> bool {

@@ -83,7 +83,7 @@ impl TextIndex {
                 return Err(Error::type_mismatch("'textIndexVersion' must be a number"));
             }
             Some(version) => match version.as_i32() {
-                // The index is built anew, so it gets the newest version, and is listed with that.
+                // The index is built again, so it gets the newest version, and is listed with that.
                 Some(1..=3) => {}
                 _ => return Err(invalid(format!("cannot have the version {version}"))),
             },
