@@ -296,6 +296,7 @@ impl<'a> Session<'a> {
             Settings::read(self.source, &Vec::from_iter(topics.keys().map(String::as_str))).await?;
         for (name, topic) in topics {
             let (wanted, count) = (all.remove(name).unwrap_or_default(), topic.leaders.len());
+            wanted.check_tombstones().map_err(|it| it.about(name))?;
             let has_all = self.copied.contains_key(&(name.clone(), count as i32 - 1));
             if has_all && self.imposed.get(name) == Some(&wanted) {
                 continue;

@@ -24,7 +24,7 @@ const IN_OTHER_UNITS: [&str; 2] = ["retention.ms", "segment.ms"];
 const WHILE_IMPORTING: [(&str, &str); 3] =
     [(IMPORT_ONLY, "true"), ("retention.bytes", "-1"), ("retention.ms", "-1")];
 const TOMBSTONE_MS_DEFAULT: i64 = 86_400_000;
-/// A running migration can be this far behind, so shorter lifetimes of tombstones get a warning.
+/// A running migration can be this far behind, so shorter lifetimes of tombstones are refused.
 const TOMBSTONE_MS_MIN: i64 = 30_000;
 
 /// The settings of a topic that differ from Kafka's defaults, also by a setting of the brokers.
@@ -85,7 +85,18 @@ impl Settings {
     pub(super) fn tombstone_ms(&self) -> Option<i64> {
         self.0.get("cleanup.policy").filter(|it| it.contains("compact"))?;
         let chosen = self.0.get("delete.retention.ms").and_then(|it| it.parse().ok());
-        Some(chosen.unwrap_or(TOMBSTONE_MS_DEFAULT).max(TOMBSTONE_MS_MIN))
+        Some(chosen.unwrap_or(TOMBSTONE_MS_DEFAULT))
+    }
+
+    /// Fails if the source may remove a tombstone before it is copied.
+    pub(super) fn check_tombstones(&self) -> Result {
+        if self.tombstone_ms().is_some_and(|ms| ms < TOMBSTONE_MS_MIN) {
+            let message = format!(
+                "its copy may keep deleted keys: raise delete.retention.ms to {TOMBSTONE_MS_MIN} or more"
+            );
+            return Err(Error::fatal(message, ""));
+        }
+        Ok(())
     }
 
     /// Returns the settings that the topic has until the cut-over.
@@ -118,13 +129,8 @@ pub(super) async fn check(
     topic: &Topic,
 ) -> Result<Vec<Finding>> {
     let mut settings = Settings::read(source, &[name]).await?.remove(name).unwrap_or_default();
-    let mut warnings = settings.sift(admin, name).await?;
-    if settings.tombstone_ms() == Some(TOMBSTONE_MS_MIN) {
-        warnings.push(finding(
-            name,
-            "may lose tombstones before they are copied: raise delete.retention.ms",
-        ));
-    }
+    settings.check_tombstones()?;
+    let warnings = settings.sift(admin, name).await?;
     admin.create_topic(settings.closed().new_topic(name, topic.leaders.len()).dry_run()).await?;
     Ok(warnings)
 }

@@ -211,6 +211,14 @@ def refusals(server):
     assert "user billing" in shell(server, guide(GUIDE, "Check what can move"), BROKERS=BROKERS)
 
 
+def short_lived_tombstones_are_refused(server, admin):
+    done(admin.create_topics([NewTopic("hasty", 1, config={"cleanup.policy": "compact", "delete.retention.ms": "2000"})]))
+    until(lambda: "hasty" in admin.list_topics().topics)
+    assert "hasty: its copy may keep deleted keys" in shell(server, guide(GUIDE, "Check what can move"), 1, BROKERS=BROKERS)
+    done(admin.delete_topics(["hasty"]))
+    until(lambda: "hasty" not in admin.list_topics().topics)
+
+
 def wait_needs_the_last_position(server):
     settings, at = {"group.id": "careful"}, lambda offset: [TopicPartition("orders", 0, offset)]
     theirs, ours = Consumer(KAFKA | settings), Consumer(MILLPOND | settings)
@@ -287,6 +295,7 @@ with tempfile.TemporaryDirectory() as directory, kafka(directory) as admin:
         (server.directory / "source.properties").write_text("".join(f"{k}={v}\n" for k, v in LOGIN.items()))
         fill(admin)
         refusals(server)
+        short_lived_tombstones_are_refused(server, admin)
         groups = move(server, admin, random.Random(0))
         compare()
         for group in groups:
