@@ -45,12 +45,6 @@ impl Log {
         self.log_dir.store.wait_for_compaction(group).await;
     }
 
-    /// Keeps the tombstones of a collection from an offset on, for a reader that has not reached
-    /// it. `None` ends that. The offset is kept in memory.
-    pub fn keep_tombstones(&self, group: GroupId, from: Option<Offset>) {
-        self.log_dir.groups.borrow_mut().keep_tombstones(group, from);
-    }
-
     /// Returns the number of snapshots that the group has installed; `None` if it is unknown.
     #[must_use]
     pub fn installs(&self, group: GroupId) -> Option<u32> {

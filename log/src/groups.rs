@@ -57,8 +57,6 @@ pub struct Groups {
     compaction: Deadlines,
     /// The collections that may be compacted.
     floors: BTreeMap<GroupId, Floor>,
-    /// The offsets from which the tombstones of collections do not expire.
-    kept_tombstones: BTreeMap<GroupId, Offset>,
     /// Seed for `flush_threshold`.
     node_id: u64,
     /// See [`LogConfig::deferred_entry_bytes_min`].
@@ -88,7 +86,6 @@ impl Groups {
             retention: Deadlines::default(),
             compaction: Deadlines::default(),
             floors: BTreeMap::new(),
-            kept_tombstones: BTreeMap::new(),
             node_id: config.node_id,
             deferred_entry_bytes_min: config.deferred_entry_bytes_min,
         };
@@ -162,19 +159,6 @@ impl Groups {
     /// Removes the floor of a collection.
     pub(crate) fn clear_floor(&mut self, id: GroupId) {
         self.floors.remove(&id);
-    }
-
-    /// Sets the offset from which a collection's tombstones do not expire.
-    pub(crate) fn keep_tombstones(&mut self, id: GroupId, from: Option<Offset>) {
-        match from {
-            Some(from) => self.kept_tombstones.insert(id, from),
-            None => self.kept_tombstones.remove(&id),
-        };
-    }
-
-    /// Returns the offset from which a collection's tombstones do not expire.
-    pub(crate) fn kept_tombstones(&self, id: GroupId) -> Option<Offset> {
-        self.kept_tombstones.get(&id).copied()
     }
 
     /// Whether any collection has a floor.

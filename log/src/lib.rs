@@ -85,6 +85,7 @@ pub use journal::recovery::TornTail;
 pub use log::{GroupState, Log};
 pub use lsn::Lsn;
 pub use open::Recovered;
+pub use pins::Restraint;
 pub use producers::{Aborted, Forgotten, ProducerView};
 pub use replica::{HardState, Members};
 pub use replication::ReplicaState;

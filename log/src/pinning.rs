@@ -1,6 +1,6 @@
 //! Operations on [pins](crate::pins).
 
-use crate::log::Log;
+use crate::{log::Log, pins::Restraint};
 use millpond_runtime::{GroupId, Offset};
 
 impl Log {
@@ -12,6 +12,11 @@ impl Log {
     /// Keeps the records of a group from `offset` on, while pinning is on.
     pub fn pin(&self, group: GroupId, offset: Offset) {
         self.log_dir.pins.set(group, offset);
+    }
+
+    /// Replaces the restraint on the compaction of a group. It is kept in memory.
+    pub fn restrain(&self, group: GroupId, restraint: Restraint) {
+        self.log_dir.pins.restrain(group, restraint);
     }
 
     /// Forgets the pins of the groups that no longer exist.

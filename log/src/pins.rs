@@ -7,6 +7,7 @@ use millpond_runtime::{GroupId, Offset};
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
+    ops::Range,
 };
 
 /// Interval between checks of a group that a pin holds back, in milliseconds.
@@ -19,12 +20,24 @@ pub(crate) struct Pin {
     pub(crate) breaches: u64,
 }
 
+/// What the replication between regions needs of a log. Unlike a pin, it never yields.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Restraint {
+    /// Compaction ignores the records from this offset on, since a failover may yet void them.
+    pub unconfirmed: Option<Offset>,
+    /// The tombstones of a collection from this offset on do not expire.
+    pub unreceived: Option<Offset>,
+    /// The records at these offsets replace no earlier ones.
+    pub hidden: Vec<Range<u64>>,
+}
+
 /// The pins of a log directory.
 #[derive(Default)]
 pub(crate) struct Pins {
     is_on: Cell<bool>,
     is_disk_short: Cell<bool>,
     pins: RefCell<BTreeMap<GroupId, Pin>>,
+    restraints: RefCell<BTreeMap<GroupId, Restraint>>,
 }
 
 impl Pins {
@@ -38,6 +51,25 @@ impl Pins {
             return self.get(group).offset;
         }
         Offset(u64::MAX)
+    }
+
+    /// Returns the offset from which compaction may neither remove records, nor rely on them.
+    pub(crate) fn compaction_limit(&self, group: GroupId) -> Offset {
+        let unconfirmed = self.restraints.borrow().get(&group).and_then(|it| it.unconfirmed);
+        self.limit(group).min(unconfirmed.unwrap_or(Offset(u64::MAX)))
+    }
+
+    pub(crate) fn restraint(&self, group: GroupId) -> Restraint {
+        self.restraints.borrow().get(&group).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn restrain(&self, group: GroupId, restraint: Restraint) {
+        let mut all = self.restraints.borrow_mut();
+        if restraint == Restraint::default() {
+            all.remove(&group)
+        } else {
+            all.insert(group, restraint)
+        };
     }
 
     /// Notes that a compaction of the records before `end` begins.

@@ -330,6 +330,10 @@ impl Producers {
     /// Applies a marker: ends the open transaction and adopts a newer epoch. Ignores stale and
     /// duplicate markers.
     fn end(&mut self, header: &Header, marker: Marker, at: Offset, now_ms: i64) {
+        if let Some(offsets) = marker.revoked_offsets() {
+            let (producer_id, first) = (header.producer_id, Offset(at.0.saturating_sub(offsets)));
+            return self.aborted.push_back(Aborted { producer_id, first, marker: at });
+        }
         let (epoch, window) = (header.producer_epoch, VecDeque::new());
         let new = State { epoch, last_seen_ms: now_ms, begun: 0, window, open: None, ended: 0 };
         let state = self.by_id.entry(header.producer_id).or_insert(new);

@@ -57,6 +57,7 @@ fn config() -> NodeConfig {
         verify_every: None,
         trust_clock: false,
         region_delay: std::time::Duration::ZERO,
+        region_journal_bytes_max: None,
         release: millpond_metadata::catalog::Release::current(),
         connections_max: 10,
         mongo: Default::default(),

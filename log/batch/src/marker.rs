@@ -20,7 +20,8 @@ use bytes::{Bytes, BytesMut};
 pub struct Marker {
     /// True for a commit, false for an abort.
     pub commit: bool,
-    /// The producer's transaction number: at least 1 and strictly increasing.
+    /// The producer's transaction number: at least 1 and strictly increasing. It is negative in a
+    /// [revocation](Marker::revocation).
     pub number: i32,
 }
 
@@ -73,7 +74,20 @@ impl Marker {
             return None;
         };
         let number = i32::from_be_bytes(number.try_into().ok()?);
-        (number > 0).then_some(Self { commit: *kind == 1, number })
+        (number > 0 || number < 0 && *kind == 0).then_some(Self { commit: *kind == 1, number })
+    }
+
+    /// Returns a marker that aborts what its producer has in the last so many offsets, although an
+    /// earlier marker has committed it. A failover between regions needs that.
+    #[must_use]
+    pub fn revocation(offsets: u64) -> Self {
+        Self { commit: false, number: -i32::try_from(offsets).unwrap_or(i32::MAX) }
+    }
+
+    /// Returns the argument of [`Marker::revocation`]; `None` for any other marker.
+    #[must_use]
+    pub fn revoked_offsets(self) -> Option<u64> {
+        (self.number < 0).then(|| self.number.unsigned_abs().into())
     }
 }
 

@@ -20,6 +20,8 @@ pub struct Outcomes {
     decided: Range<Offset>,
     /// Sorted by producer, then by offset.
     aborted: Vec<Aborted>,
+    /// The offsets whose records no reader sees.
+    hidden: Vec<Range<u64>>,
 }
 
 impl Outcomes {
@@ -28,12 +30,20 @@ impl Outcomes {
     #[must_use]
     pub fn new(decided: Range<Offset>, mut aborted: Vec<Aborted>) -> Self {
         aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.marker));
-        Self { decided, aborted }
+        Self { decided, aborted, hidden: Vec::new() }
+    }
+
+    /// Makes the records at these offsets count as aborted.
+    #[must_use]
+    pub fn hiding(self, hidden: Vec<Range<u64>>) -> Self {
+        Self { hidden, ..self }
     }
 
     /// Returns the outcome of a data batch.
     pub(super) fn of(&self, header: &Header) -> Outcome {
-        if !header.is_transactional() {
+        if header.count > 0 && self.hidden.iter().any(|it| it.contains(&header.base_offset)) {
+            return Outcome::Aborted;
+        } else if !header.is_transactional() {
             return Outcome::Committed;
         }
         // The log start offset may lie inside a batch, so its last offset decides.
@@ -42,9 +52,10 @@ impl Outcomes {
             return Outcome::Unknown;
         }
         let next = self.aborted.partition_point(|a| (a.producer_id, a.marker) < (id, last));
-        match self.aborted.get(next) {
-            Some(aborted) if aborted.producer_id == id && aborted.first <= last => Outcome::Aborted,
-            _ => Outcome::Committed,
-        }
+        // Only a revocation, which is hidden, reaches back over other transactions of its producer.
+        let candidates = if self.hidden.is_empty() { 1 } else { usize::MAX };
+        let mut later =
+            self.aborted[next..].iter().take(candidates).take_while(|it| it.producer_id == id);
+        if later.any(|it| it.first <= last) { Outcome::Aborted } else { Outcome::Committed }
     }
 }

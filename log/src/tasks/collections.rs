@@ -213,7 +213,10 @@ async fn visit(
 fn floor_of(log_dir: &LogDir, group: GroupId) -> Option<Floor> {
     let groups = log_dir.groups.borrow();
     let (floor, active_base) = (groups.floor(group)?, groups.get(group)?.synced_active_base?);
-    Some(Floor { offset: floor.offset.min(active_base).min(log_dir.pins.limit(group)), ..floor })
+    Some(Floor {
+        offset: floor.offset.min(active_base).min(log_dir.pins.compaction_limit(group)),
+        ..floor
+    })
 }
 
 /// Runs a pass over a claimed collection, if one is due.
@@ -237,7 +240,7 @@ async fn compact(
     };
     let old: Vec<_> = ages_of(segments, limits.now_ms).into_iter().take_while(is_old).collect();
     let young = old.iter().find(|segment| segment.sealed_ms > limits.kept_since_ms());
-    let kept = log_dir.groups.borrow().kept_tombstones(group);
+    let kept = log_dir.pins.restraint(group).unreceived;
     let policy = progress.next_policy(young, limits, config, kept);
     let Some(newest) = old.last().filter(|_| progress.is_due(&old, limits, &policy)) else {
         return Ok(());

@@ -75,7 +75,7 @@ async fn maybe_compact(log_dir: &LogDir, group: GroupId, now_ms: i64) -> Result<
     }
     let (sealed, unsealed) = compaction_inputs(&log_dir.store, &log_dir.groups.borrow(), group)?;
     let decided = log_dir.groups.borrow().get(group).map_or(Offset(0), Group::decided_offset);
-    let decided = decided.min(log_dir.pins.limit(group));
+    let decided = decided.min(log_dir.pins.compaction_limit(group));
     let is_waiting = |sealed: &[Sealed]| sealed.last().is_some_and(|s| s.next_offset > decided);
     let has_many_aborted = |from| {
         log_dir.groups.borrow().get(group).is_some_and(|g| g.producers.has_many_aborted(from))
@@ -109,12 +109,13 @@ async fn compact(log_dir: &LogDir, group: GroupId, force: bool, now_ms: i64) -> 
         let Some(g) = groups.get(group).filter(|g| g.config.compact) else { return Ok(()) };
         let Some(active_base) = g.synced_active_base else { return Ok(()) };
         let (start, end) = (g.start_offset, active_base.min(g.decided_offset()));
-        let end = end.min(log_dir.pins.limit(group));
+        let end = end.min(log_dir.pins.compaction_limit(group));
         let sealed = segments.sealed();
         if sealed[pick(&sealed, end, &g.config, now_ms)].iter().all(Sealed::is_clean) {
             return Ok(());
         }
-        (end, g.config.clone(), Outcomes::new(start..end, g.producers.aborted(start, end)))
+        let outcomes = Outcomes::new(start..end, g.producers.aborted(start, end));
+        (end, g.config.clone(), outcomes.hiding(log_dir.pins.restraint(group).hidden))
     };
     let Some(claim) = log_dir.store.claim_compaction(group) else { return Ok(()) };
     // A crash must not undo the markers and trims that `outcomes` reflects.

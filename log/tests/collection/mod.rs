@@ -101,10 +101,16 @@ fn tombstone_stays_until_its_reader_has_passed_it() {
     c.write(0..200, None);
     c.write([1000; 200], VALUE);
     c.set_floor(c.end());
-    c.log.keep_tombstones(GROUP, Some(Offset(207)));
+    c.log.restrain(
+        GROUP,
+        millpond_log::Restraint { unreceived: Some(Offset(207)), ..<_>::default() },
+    );
     c.sim.run_for(HISTORY * 20).unwrap();
     assert!(!c.has(7) && c.has(207));
-    c.log.keep_tombstones(GROUP, Some(Offset(c.end())));
+    c.log.restrain(
+        GROUP,
+        millpond_log::Restraint { unreceived: Some(Offset(c.end())), ..<_>::default() },
+    );
     c.age(6);
     assert!(!c.has(207));
 }

@@ -209,7 +209,10 @@ impl<'a> Cutter<'a> {
         let groups_end = core.catalog.borrow().groups_end();
         let mut survey = Survey { time_ms, groups_end, ..Survey::default() };
         for topic in core.catalog.borrow().topics() {
-            if core.catalog.borrow().hold_of(topic) != Hold::Locked {
+            // A region's journal only repeats other logs.
+            let is_journal =
+                millpond_metadata::catalog::regions::journal_owner(&topic.name).is_some();
+            if core.catalog.borrow().hold_of(topic) != Hold::Locked && !is_journal {
                 survey.required.extend(topic.partitions.iter().map(|partition| partition.group));
             }
         }

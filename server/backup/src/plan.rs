@@ -5,12 +5,12 @@ use bytes::Bytes;
 use millpond_bson::DocumentBuilder;
 use millpond_coordinator::CommittedOffset;
 use millpond_metadata::catalog::{
-    Catalog, Collection, Fate, Hold, META_GROUP, Namespace, OFFSETS, Restore, RestoreRequest,
-    RestoreState, Shard, Topic, is_hidden, names,
+    Catalog, Collection, Fate, Hold, META_GROUP, Namespace, OFFSETS, OUTBOX, Restore,
+    RestoreRequest, RestoreState, Shard, Topic, is_hidden, names,
 };
 use millpond_node::Core;
 use millpond_repository::{Error, Generation, Manifest, Moment, Repository, Result, show_time};
-use millpond_router::{Caller, EVENT_CARRIER, OFFSET_LOCKS, options_of};
+use millpond_router::{Caller, OFFSET_LOCKS, options_of};
 use millpond_runtime::{GroupId, Rt};
 use millpond_shard::CommitTime;
 use millpond_wire::messages::Position;
@@ -314,7 +314,7 @@ impl Planner<'_> {
     /// Returns the topics that the request names.
     fn select(&self, catalog: &Catalog) -> Vec<Topic> {
         let is_restorable = |topic: &&Topic| {
-            let is_scratch = [EVENT_CARRIER, OFFSET_LOCKS].contains(&&*topic.name);
+            let is_scratch = [OUTBOX, OFFSET_LOCKS].contains(&&*topic.name);
             !(topic.internal || topic.provisional || topic.is_hidden() || is_scratch)
                 && catalog.hold_of(topic) != Hold::Locked
         };

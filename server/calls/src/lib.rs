@@ -65,11 +65,15 @@ pub enum CallClass {
     RelayedWrite,
     /// The same for a heartbeat or a vote.
     RelayedControl,
+    /// From another region: a part of its journal, which requests of other classes wait for.
+    RegionJournal,
+    /// The same on its way to the leader, and the records that go into a journal or come from one.
+    RelayedJournal,
 }
 
 impl CallClass {
     /// All classes, in the order of their numbers in a handshake.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::Read,
         Self::SmallWrite,
         Self::LargeWrite,
@@ -82,6 +86,8 @@ impl CallClass {
         Self::RelayedPull,
         Self::RelayedWrite,
         Self::RelayedControl,
+        Self::RegionJournal,
+        Self::RelayedJournal,
     ];
 
     /// Whether the calls are those of the replication between regions.
@@ -91,7 +97,10 @@ impl CallClass {
 
     /// Whether the two ends belong to different clusters.
     pub fn is_between_regions(self) -> bool {
-        matches!(self, Self::RegionPull | Self::RegionWrite | Self::RegionControl)
+        matches!(
+            self,
+            Self::RegionPull | Self::RegionWrite | Self::RegionControl | Self::RegionJournal
+        )
     }
 
     /// Its part of the memory for serving calls, in sixteenths. The rest is for responses. The
@@ -102,8 +111,10 @@ impl CallClass {
             Self::Read => 2,
             Self::Cursor | Self::Control | Self::Commit => 1,
             // Each read that waits for records takes [`CALL_BYTES`].
-            Self::RegionPull | Self::RelayedPull => 4,
-            Self::RegionWrite | Self::RelayedWrite => 3,
+            Self::RegionPull | Self::RelayedPull => 3,
+            Self::RegionWrite | Self::RelayedWrite | Self::RegionJournal | Self::RelayedJournal => {
+                2
+            }
             Self::RegionControl | Self::RelayedControl => 1,
         }
     }

@@ -1,15 +1,19 @@
 //! Takes over the offsets that a group has committed in another region. The latest commit wins.
 //!
+//! The offset of a transaction belongs to that transaction's results. So it replaces any other, and
+//! the group's members must join again: what they have loaded is outdated.
+//!
 //! A tombstone has no time, so another region's commit would bring a deleted offset back. Where
 //! other regions have the topic, the deletion is therefore a commit of [`DELETED`].
 
 use crate::{
-    Commit, Coordinator, Part, check_name,
-    offsets::{CommitTime, DELETED, key},
+    Coordinator, Part, check_name,
+    classic::LeavingMember,
+    offsets::{DELETED, key},
     records::{self, Entry, Value},
 };
 use millpond_metadata::keyed::Record;
-use millpond_wire::messages::{CommitOffsets, Position};
+use millpond_wire::messages::Position;
 
 /// An offset as a record of `__consumer_offsets` has it.
 #[derive(Clone, Debug, PartialEq)]
@@ -20,6 +24,10 @@ pub struct CommittedOffset {
     pub position: Position,
     /// When it was committed, in milliseconds since 1970.
     pub committed_ms: i64,
+    /// Set if a transaction has committed it: the id of its producer, or 0 for one on documents.
+    pub producer_id: Option<u64>,
+    /// Whether it was committed in another region than that of the record.
+    pub is_imported: bool,
 }
 
 impl CommittedOffset {
@@ -34,9 +42,10 @@ impl CommittedOffset {
             metadata: value.metadata,
             leader_epoch: None,
         };
+        let Value { committed_ms, producer_id, is_imported, topic_id, .. } = value;
         Some((
-            Self { group: key.group, position, committed_ms: value.committed_ms },
-            value.topic_id,
+            Self { group: key.group, position, committed_ms, producer_id, is_imported },
+            topic_id,
         ))
     }
 }
@@ -63,32 +72,59 @@ impl Coordinator {
         }
     }
 
-    /// Returns the commit of an offset from another region, which is empty unless that is later
-    /// than the group's own. Returns `None` while it cannot be taken over: the group has members
-    /// here, which have positions of their own; the partition is not known yet; or a later import is
-    /// not applied yet.
-    #[must_use]
-    pub fn import(&mut self, offset: &CommittedOffset) -> Option<Commit> {
-        let CommittedOffset { group, position, committed_ms } = offset;
+    /// Returns the record of an offset from another region, which is `None` unless that is later
+    /// than the group's own. One with a producer id is always taken.
+    ///
+    /// # Errors
+    /// While it cannot be taken over: the group has members here, which have positions of their own;
+    /// the partition is not known yet; or a later import is not applied yet.
+    pub fn import(&mut self, offset: &CommittedOffset) -> Result<Option<Record>, Deferred> {
+        let &CommittedOffset { ref group, ref position, committed_ms, producer_id, .. } = offset;
         let part = Part { topic: self.interned(&position.topic), partition: position.partition };
         let known = self.offsets.get(group).and_then(|all| all.get(&part));
-        let known = known.filter(|it| self.is_current(&part, it));
-        let (key, rank) = (key(group, &part), (*committed_ms, position.offset));
-        let is_stale = known.is_some_and(|known| (known.committed_ms, known.offset) >= rank);
-        if !is_stale && self.importing.get(&key).is_some_and(|later| *later > rank) {
-            return None;
+        let known =
+            known.filter(|it| self.is_current(&part, it)).map(|it| (it.committed_ms, it.offset));
+        let (key, rank) = (key(group, &part), (committed_ms, position.offset));
+        let is_stale =
+            if producer_id.is_some() { known == Some(rank) } else { known >= Some(rank) };
+        if is_stale || check_name("the group", group).is_err() {
+            return Ok(None);
         }
-        let mut request = CommitOffsets { group: group.clone(), ..CommitOffsets::default() };
-        if !is_stale && check_name("the group", group).is_ok() {
-            request.offsets.push(position.clone());
+        let view = self.topics.get(&part.topic).filter(|it| part.partition < it.partitions);
+        let is_possible = self.importing.get(&key).is_none_or(|later| *later <= rank)
+            && self.joined_members(group) == 0
+            && (known.is_some() || self.check_memory(group).is_ok());
+        let view = view.filter(|_| is_possible || producer_id.is_some()).ok_or(Deferred)?;
+        let value = Value {
+            offset: position.offset,
+            metadata: position.metadata.clone(),
+            topic_id: view.topic_id,
+            committed_ms,
+            // As in the region of a transaction on documents, its offset does not expire.
+            expires_ms: (producer_id == Some(0)).then_some(i64::MAX),
+            producer_id,
+            is_imported: true,
+            ..Value::default()
+        };
+        let record = records::write(&key, Some(&value));
+        self.importing.insert(key, rank);
+        Ok(Some(record))
+    }
+
+    /// Removes the members of a group that have joined through Kafka's protocol.
+    pub fn expel(&mut self, now_ms: u64, group: &str) {
+        let classic =
+            self.described(group).into_iter().flat_map(|it| it.members).map(|it| it.member);
+        let others = self.described_consumer(group).into_iter().flat_map(|it| it.members);
+        let all = classic.chain(others.map(|it| it.member));
+        let leaving = Vec::from_iter(all.map(|member| LeavingMember { member, instance: None }));
+        if !leaving.is_empty() {
+            // Each of them is a member, so none is refused.
+            let _ = self.leave_classic(now_ms, group, &leaving);
         }
-        let time = CommitTime { at_ms: *committed_ms, expires_ms: None };
-        let commit = self.commit_by(time, &request, None);
-        let is_possible = is_stale || self.joined_members(group) == 0;
-        let commit = (is_possible && commit.reply.failures.is_empty()).then_some(commit)?;
-        if !commit.records.is_empty() {
-            self.importing.insert(key, rank);
-        }
-        Some(commit)
     }
 }
+
+/// An offset of another region cannot be taken over at the moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Deferred;

@@ -39,7 +39,7 @@ impl Coordinator {
             .filter(|_| now.is_wall_trusted)
             .map(|retention_ms| now.wall_ms.saturating_add(retention_ms));
         Ok(self.commit_checked(
-            CommitTime { at_ms: now.retention_start_ms(), expires_ms },
+            CommitTime { at_ms: now.retention_start_ms(), expires_ms, producer_id: None },
             identity,
             offsets,
         ))
@@ -59,7 +59,7 @@ impl Coordinator {
         // Pending offsets take memory in addition to the offsets that they will overwrite.
         self.check_memory(&identity.group)?;
         let mut commit = self.commit_checked(
-            CommitTime { at_ms: now.retention_start_ms(), expires_ms: None },
+            CommitTime { at_ms: now.retention_start_ms(), expires_ms: None, producer_id: None },
             identity,
             offsets,
         );

@@ -37,6 +37,8 @@ pub(crate) type GroupOffsets = BTreeMap<Part, Box<Value>>;
 pub(crate) struct CommitTime {
     pub(crate) at_ms: i64,
     pub(crate) expires_ms: Option<i64>,
+    /// As in [`Value`].
+    pub(crate) producer_id: Option<u64>,
 }
 
 pub(crate) fn offset_bytes(value: &Value) -> usize {
@@ -80,7 +82,7 @@ impl Coordinator {
             });
         }
         let member = self.committer(request)?;
-        Ok(self.commit_by(CommitTime { at_ms: now_ms, expires_ms: None }, request, member))
+        Ok(self.commit_by(CommitTime { at_ms: now_ms, ..CommitTime::default() }, request, member))
     }
 
     /// Fails if the group has no offset in a partition, and no memory for one.
@@ -107,7 +109,7 @@ impl Coordinator {
             let old = known.and_then(|all| all.get(&part)).filter(|it| self.is_current(&part, it));
             old.is_none_or(|old| !is_readable(old.offset) || old.offset < new.offset)
         });
-        let time = CommitTime { at_ms: now_ms, expires_ms: Some(i64::MAX) };
+        let time = CommitTime { at_ms: now_ms, expires_ms: Some(i64::MAX), producer_id: Some(0) };
         self.commit_within(Ok(usize::MAX), time, &request, None)
     }
 
@@ -272,6 +274,8 @@ impl Coordinator {
             leader_epoch: *leader_epoch,
             committed_ms: ahead_ms.map_or(time.at_ms, |ms| ms.saturating_add(1)),
             expires_ms: time.expires_ms,
+            producer_id: time.producer_id,
+            is_imported: false,
         };
         let more =
             offset_bytes(&value).saturating_sub(known.map_or(0, |value| offset_bytes(value)));

@@ -8,7 +8,7 @@
 use crate::{Frontend, conn::Conn};
 use millpond_coordinator::classic::Refused;
 use millpond_metadata::{
-    catalog::{CONFLICTS, META, is_hidden},
+    catalog::{CONFLICTS, META, is_hidden, regions::journal_owner},
     security::acl::{CLUSTER, Operation, ResourceType},
 };
 use millpond_runtime::rt::TransportSecurity;
@@ -162,10 +162,11 @@ pub(crate) fn is_node(conn: &Conn) -> bool {
 
 /// Whether an operation would show a client the catalog's records: with them it could guess the
 /// passwords of all users. No ACL permits that, nor any use of the unfinished results of `$out`
-/// or of dropped collections.
+/// or of dropped collections, nor reading the journals of regions, which mix all topics.
 pub(crate) fn is_secret(conn: &Conn, operation: Operation, topic: &str) -> bool {
     let has_hidden_database = topic.split_once('.').is_some_and(|(prefix, _)| is_hidden(prefix));
-    (has_hidden_database || (operation == Operation::Read && topic == META)) && !is_node(conn)
+    let is_private = topic == META || journal_owner(topic).is_some();
+    (has_hidden_database || (operation == Operation::Read && is_private)) && !is_node(conn)
 }
 
 /// Whether the peer may act as a node: always if TLS and authentication are off, otherwise only

@@ -38,6 +38,7 @@ impl Core {
         if effects.contains(&Effect::Regions) {
             replicated = self.partitions.replicated_topics();
             replicated.extend(self.catalog.borrow().regions().map.streams.keys().cloned());
+            replicated.extend(millpond_metadata::catalog::COMPANION_LOGS.map(String::from));
         }
         let mut restored = Vec::new();
         if effects.contains(&Effect::Backup) {

@@ -84,6 +84,9 @@ pub struct NodeConfig {
     pub verify_every: Option<Duration>,
     /// For tests: the round trip that is added between regions, times the difference of their ids.
     pub region_delay: std::time::Duration,
+    /// The size up to which the journal of a region is kept for another one that is lost. If that
+    /// returns later, it copies the topics themselves. `None` for 8 GiB.
+    pub region_journal_bytes_max: Option<u64>,
     /// The release as which the node acts. Only tests choose another than [`Release::current`].
     pub release: Release,
     /// Maximum connections per core.

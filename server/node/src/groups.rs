@@ -12,6 +12,7 @@ mod consumer;
 mod leadership_check;
 pub(crate) mod loading;
 mod maintenance;
+mod regional;
 mod transactions;
 
 use self::leadership_check::CoordinatorResponse;
@@ -20,7 +21,7 @@ use crate::{
     internal_topic::await_capacity,
     partition_info::Bounds,
 };
-use millpond_coordinator::{Commit, CommittedOffset, Refused, partition_of};
+use millpond_coordinator::{Refused, partition_of};
 use millpond_metadata::catalog::OFFSETS;
 use millpond_partition::{CAPACITY_WAIT, Partition, failure::not_owner};
 use millpond_runtime::CoreId;
@@ -150,31 +151,6 @@ impl Core {
         };
         let reply = self.with_group(&group, advance).await?;
         reply.failures.into_iter().find_map(|it| it.failure).map_or(Ok(()), Err)
-    }
-
-    /// Takes over offsets of a group from another region. Returns whether each is dealt with.
-    pub async fn import_offsets(
-        self: &Rc<Self>,
-        group: &str,
-        offsets: Vec<CommittedOffset>,
-    ) -> Result<bool, Failure> {
-        let import = move |core: Rc<Self>, handle: CoordinatorRef, partition| async move {
-            let here = core.offsets(partition)?;
-            await_capacity(&core.rt, &here.log, CAPACITY_WAIT).await;
-            handle.wait_applied(&here).await?;
-            let mut all = Commit { records: Vec::new(), reply: CommitOffsetsReply::default() };
-            for offset in &offsets {
-                match handle.coordinator.borrow_mut().import(offset) {
-                    Some(commit) => all.records.extend(commit.records),
-                    None => all.reply.failures.push(<_>::default()),
-                }
-            }
-            if all.records.is_empty() {
-                return Ok(all.reply);
-            }
-            handle.write_offset_commit(&here, all).await
-        };
-        Ok(self.with_group(group, import).await?.failures.is_empty())
     }
 
     /// Returns a group's committed offsets.

@@ -106,7 +106,14 @@ impl Core {
         self.at(CoreId(0), move |core| async move { core.change_here(change).await }).await?
     }
 
-    async fn change_here(self: &Rc<Self>, change: Change) -> Result<Changed, Failure> {
+    async fn change_here(self: &Rc<Self>, mut change: Change) -> Result<Changed, Failure> {
+        if let Change::Delete(request) = &mut change
+            && let Some(topic_id) = self.catalog.replicated_id(request)
+        {
+            self.ensure_meta_leader().await?;
+            // The regions may delete this copy too.
+            request.if_exists |= self.home.delete(self, topic_id).await?;
+        }
         let is_dropped =
             |id: &u64| self.catalog.borrow().topic_by_id(*id).is_some_and(Topic::is_dropped);
         let save = async || {

@@ -26,6 +26,7 @@ use crate::core::{
 use bytes::BytesMut;
 use millpond_batch::Header;
 use millpond_log::{Log, LogError};
+use millpond_metadata::catalog::regions::Mode;
 use millpond_partition::{CAPACITY_WAIT, CoreStopped, NodeError, Partition, Pending, Produced};
 use millpond_runtime::{CoreId, GroupId, NodeId, Offset, Rt, SchedulingClass, Term};
 use std::rc::Rc;
@@ -317,15 +318,18 @@ impl Core {
                 .send(Err(NodeError::Log(LogError::UnknownGroup { group: forwarded.group })));
             return;
         };
-        let span = forwarded.checked.header.record_span();
+        // The commit of a transaction waits for the other regions, so its batches need not.
+        let is_final = !forwarded.checked.header.is_transactional();
         match self.append(&partition, forwarded.batch, forwarded.checked, forwarded.synced) {
             Ok(mut pending) if forwarded.synced => {
-                let role = partition.regional.role();
+                let role =
+                    partition.regional.role().filter(|it| it.mode == Mode::Quorum && is_final);
+                let role = role.map(|role| (Rc::clone(self), role));
                 self.rt.spawn("ack over mesh", SchedulingClass::Serve, async move {
                     let mut synced = pending.wait_durable(&partition.log).await;
-                    if let (Ok(()), Some(role)) = (&synced, role) {
-                        let (rt, end) = (partition.rt(), pending.result().base_offset.plus(span));
-                        synced = Box::pin(partition.regional.await_majority(rt, &role, end)).await;
+                    if let (Ok(()), Some((core, role))) = (&synced, role) {
+                        let confirmed = core.home.await_majority(role.tenure).await;
+                        synced = confirmed.map_err(|it| NodeError::Forwarded(Box::new(it)));
                     }
                     let synced = synced.map(|()| pending);
                     // The caller may have dropped the receiver.

@@ -151,6 +151,17 @@ impl Cluster for Core {
         self.home.write(&self, shard, request)
     }
 
+    fn await_majority(&self, tenure: u32) -> LocalBoxFuture<'static, Result<(), Failure>> {
+        self.home.await_majority(tenure)
+    }
+
+    fn delete_copies(
+        self: Rc<Self>,
+        topic_id: u64,
+    ) -> LocalBoxFuture<'static, Result<bool, Failure>> {
+        self.home.delete(&self, topic_id)
+    }
+
     fn publish_at_home(
         self: Rc<Self>,
         partition: ShardId,

@@ -113,6 +113,23 @@ impl Host for Core {
         self.home.has_lease(self)
     }
 
+    fn await_majority(&self, tenure: u32) -> LocalBoxFuture<'static, Result<(), String>> {
+        let confirmed = self.home.await_majority(tenure);
+        Box::pin(async { confirmed.await.map_err(|failure| failure.message) })
+    }
+
+    fn is_home_of(&self, topic_id: u64) -> Option<bool> {
+        let catalog = self.catalog.borrow();
+        let topic =
+            catalog.topic_by_id(topic_id).filter(|it| catalog.home_mode_of(it).is_some())?;
+        Some(
+            catalog
+                .stream_of(topic)
+                .zip(self.this_region())
+                .is_some_and(|(it, me)| it.is_open_in(me)),
+        )
+    }
+
     fn query_memory(&self) -> Charge {
         // A shard does not know the user, so all writes count as those of one user.
         self.router.query_memory.charge(&"writes".into())

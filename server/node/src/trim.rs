@@ -3,12 +3,14 @@
 use crate::core::{Core, backup::DELETION_WAIT};
 use millpond_log::LogError;
 use millpond_partition::{NodeError, VISIBLE_WAIT};
-use millpond_runtime::{Offset, Rt};
+use millpond_runtime::{Offset, Rt, rt::timeout};
 use millpond_wire::messages::{Code, DeleteRecords, DeleteRecordsReply, Failure, Kind};
 use std::{rc::Rc, time::Duration};
 
 /// Interval between checks whether the backup has saved the records.
 const PIN_POLL: Duration = Duration::from_millis(100);
+/// How long a deletion waits until other regions have the records.
+const REGIONS_WAIT: Duration = Duration::from_secs(2);
 
 impl Core {
     /// Deletes the records before an offset, forwarding the request if another node leads the
@@ -57,6 +59,11 @@ impl Core {
                 partition
                     .wait_visible(end.min(before), core.rt.mono() + VISIBLE_WAIT.as_nanos() as u64)
                     .await;
+            }
+            if let Some(role) = partition.regional.role().filter(|it| it.takes_transactions()) {
+                // The other regions get the records first, unless they are out of reach.
+                let _ =
+                    timeout(&core.rt, REGIONS_WAIT, core.home.await_majority(role.tenure)).await;
             }
             // The backup saves the records first, unless it has stalled.
             let until = core.rt.mono() + DELETION_WAIT.as_nanos() as u64;

@@ -367,6 +367,24 @@ impl Partition {
         Ok(read)
     }
 
+    /// Reads about `bytes_max` bytes from a range of offsets below the high watermark, which must
+    /// begin and end between batches. It passes over a gap, and stops at the next.
+    pub async fn read_until(
+        &self,
+        offsets: Range<Offset>,
+        bytes_max: usize,
+    ) -> Result<ReadOut, NodeError> {
+        let (from, limit) = self.skip_gap(offsets.start);
+        let end = offsets.end.min(limit).min(self.state()?.high_watermark);
+        if from >= end {
+            return Ok(ReadOut { batches: Vec::new(), next: offsets.start });
+        }
+        self.log
+            .read(self.group, from, ReadLimits { bytes_max, end })
+            .await
+            .map_err(|e| self.failed(e))
+    }
+
     /// Like [`Partition::read`], but passes over the batches without records that replication
     /// between regions leaves. kafka-go rewinds at such a batch, and kafkajs stops.
     ///

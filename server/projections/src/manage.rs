@@ -57,8 +57,10 @@ impl Projections<'_> {
     ) -> Result<u32> {
         let source_id = self.check_definition(name, definition, authorize).await?;
         let newest = self.versions(name).await?.pop();
-        let is_same =
-            |it: &&Version| it.definition.spec == definition.spec && it.source_id == source_id;
+        let is_same = |it: &&Version| {
+            it.definition.spec == definition.spec
+                && it.source(&self.core.catalog.borrow()).is_some_and(|it| it.topic_id == source_id)
+        };
         let same =
             newest.as_ref().filter(is_same).filter(|_| !definition.spec.contains_key("from"));
         let check_view = |view: &Collection| match active_of(name, &options_of(view)) {
@@ -229,7 +231,7 @@ impl Projections<'_> {
         let sum = |count: fn(&Progress) -> u64| all.iter().map(count).sum::<u64>() as i64;
         let lags = feeds.iter().zip(&all).map(|((_, end), it)| end.0.saturating_sub(it.next.0));
         let recent = all.iter().filter(|it| now_ms - it.updated_ms < RATE_MS);
-        let is_gone = self.core.catalog.borrow().topic_by_id(version.source_id).is_none();
+        let is_gone = version.source(&self.core.catalog.borrow()).is_none();
         let error = all.iter().find_map(|it| it.error.as_deref());
         Ok(doc! {
             "name": version.name.collection(),
@@ -345,7 +347,7 @@ impl Projections<'_> {
         let ends = self.ends_of(version).await?;
         loop {
             let all = self.progress_of(version, &ends).await?;
-            let is_gone = self.core.catalog.borrow().topic_by_id(version.source_id).is_none();
+            let is_gone = version.source(&self.core.catalog.borrow()).is_none();
             if !is_gone && ends.iter().zip(&all).all(|((_, end), progress)| progress.next >= *end) {
                 return Ok(());
             }

@@ -4,11 +4,12 @@ use crate::{Projections, definition::Definition};
 use bytes::Bytes;
 use millpond_bson::{Document, DocumentBuilder, Value, ValueRef, doc};
 use millpond_metadata::catalog::{Catalog, Namespace, Topic};
+use millpond_partition::regional::QUARANTINE_SUFFIX;
 use millpond_router::{PROJECTION_OPTION as OPTION, Result, Target, options_of};
 use millpond_runtime::Offset;
 
 /// The collection with the [`Progress`] of all projections.
-pub const PROGRESS: &str = "config.projections";
+pub const PROGRESS: &str = millpond_metadata::catalog::PROJECTIONS;
 
 pub(crate) fn progress_namespace() -> Namespace {
     Namespace::parse(PROGRESS).expect("the name is valid")
@@ -34,7 +35,7 @@ pub(crate) struct Version {
     pub(crate) name: Namespace,
     pub(crate) number: u32,
     pub(crate) definition: Definition,
-    /// The id of the source's topic. Another topic of that name is not the source.
+    /// The id of the source's topic where the version was created. See [`Version::source`].
     pub(crate) source_id: u64,
     pub(crate) controls: Controls,
 }
@@ -56,7 +57,7 @@ pub(crate) fn split_name(collection: &str) -> Option<(&str, u32)> {
 
 /// Returns the name of the quarantine topic of the version in this collection.
 pub(crate) fn quarantine_of(collection: &Namespace) -> String {
-    format!("{}.quarantine", collection.topic())
+    format!("{}{QUARANTINE_SUFFIX}", collection.topic())
 }
 
 /// Returns the option of a collection. It has no effect on a copy, or after a rename: its joins were
@@ -148,16 +149,44 @@ impl Version {
         now.is_some_and(|now| now.options == self.target.collection.options)
     }
 
+    /// Returns its source. Another topic of that name is not the source, except for the copy of a
+    /// version in another region, where the ids differ.
+    pub(crate) fn source<'a>(&self, catalog: &'a Catalog) -> Option<&'a Topic> {
+        match catalog.topic_by_id(self.target.topic_id)?.attempt {
+            0 => catalog.topic_by_id(self.source_id),
+            _ => catalog.topic(&self.definition.source_topic()),
+        }
+    }
+
+    /// Whether this region processes it. If its source has a home, only that does, once the
+    /// results are replicated with it.
+    pub(crate) fn runs_here(&self, catalog: &Catalog) -> bool {
+        let own = catalog.topic_by_id(self.target.topic_id).and_then(|it| catalog.stream_of(it));
+        let Some(source) = self.source(catalog) else { return false };
+        match own.zip(catalog.regions().me()) {
+            Some((own, me)) => {
+                own.is_open_in(me) && catalog.stream_of(source).is_some_and(|it| it.is_open_in(me))
+            }
+            None => catalog.home_mode_of(source).is_none(),
+        }
+    }
+
     /// Returns the partitions that it reads.
     pub(crate) fn feeds(&self, catalog: &Catalog) -> Vec<Feed> {
-        let retried = catalog
-            .topic_by_id(self.controls.retry_topic_id)
-            .filter(|_| self.controls.retry_end > 0);
+        let is_retried = |it: &&Topic| {
+            let is_same =
+                it.topic_id == self.controls.retry_topic_id || catalog.stream_of(it).is_some();
+            is_same && self.controls.retry_end > 0
+        };
+        let retried = catalog.topic(&self.quarantine()).filter(is_retried);
         let retry = retried.map(|it| Feed { topic_id: it.topic_id, partition: 0, is_retry: true });
-        let count =
-            catalog.topic_by_id(self.source_id).map_or(0, |it| it.public_partitions().len() as u32);
-        let feed = |partition| Feed { topic_id: self.source_id, partition, is_retry: false };
-        (0..count).map(feed).chain(retry).collect()
+        let source = self.source(catalog);
+        let (topic_id, count) =
+            source.map_or((0, 0), |it| (it.topic_id, it.public_partitions().len() as u32));
+        (0..count)
+            .map(|partition| Feed { topic_id, partition, is_retry: false })
+            .chain(retry)
+            .collect()
     }
 
     /// Returns the filter for the progress of all its feeds.
@@ -169,7 +198,7 @@ impl Version {
     /// Returns the `_id` of the progress of a feed.
     pub(crate) fn progress_id(&self, feed: Feed) -> String {
         let partition = if feed.is_retry {
-            format!("retry {}", feed.topic_id)
+            format!("retry {}", self.controls.retry_topic_id)
         } else {
             feed.partition.to_string()
         };
@@ -199,6 +228,10 @@ pub(crate) struct Progress {
     /// Records per second of the last batch, and when that was committed.
     pub(crate) rate: u64,
     pub(crate) updated_ms: i64,
+    /// Identifies the log to which `next` belongs, if the source is replicated; else 0.
+    pub(crate) log: u64,
+    /// The records before this offset may be processed already, under the offsets of another region.
+    pub(crate) repeated_end: Offset,
     /// Why the next batch has failed.
     pub(crate) error: Option<String>,
 }
@@ -217,6 +250,8 @@ impl Progress {
             missed: count("missed"),
             rate: count("rate"),
             updated_ms: time("updated").unwrap_or(0),
+            log: count("log"),
+            repeated_end: Offset(count("repeatedEnd")),
             error: stored.get("error").and_then(ValueRef::as_str).map(str::to_owned),
         }
     }
@@ -233,6 +268,8 @@ impl Progress {
             "missed": self.missed as i64,
             "rate": self.rate as i64,
             "updated": ValueRef::DateTime(self.updated_ms),
+            "log": self.log as i64,
+            "repeatedEnd": self.repeated_end.0 as i64,
             "error": self.error.as_deref(),
         }
     }

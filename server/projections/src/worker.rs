@@ -24,7 +24,9 @@ use millpond_runtime::{
 };
 use millpond_shard::{
     Action, CommitTime, Image, Modify, Outcome, ReadConcern, SessionId, ShardId, Statement,
-    TransactionId, Write, time::FUTURE_MS_MAX, transaction::Event,
+    TransactionId, Write,
+    time::FUTURE_MS_MAX,
+    transaction::{Event, no_such_transaction},
 };
 use millpond_wire::messages::{CreateTopic, Kind, TopicReply};
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
@@ -89,6 +91,9 @@ pub fn start(core: &Rc<Core>) {
 }
 
 fn start_workers(core: &Rc<Core>, workers: &Rc<Workers>, version: &Arc<Version>) {
+    if !version.runs_here(&core.catalog.borrow()) {
+        return;
+    }
     for feed in version.feeds(&core.catalog.borrow()) {
         let shard = ShardId { topic_id: feed.topic_id, number: feed.partition };
         let led = core.router.group_of(shard).and_then(|group| core.partition(group));
@@ -100,7 +105,10 @@ fn start_workers(core: &Rc<Core>, workers: &Rc<Workers>, version: &Arc<Version>)
                 (Rc::clone(core), Rc::clone(workers), Arc::clone(version));
             let (caller, records_max) =
                 (Caller { user: "projections".into(), ..<_>::default() }, RECORDS_MAX);
-            let session = SessionId { uuid: core.documents(&caller).new_uuid(), ..<_>::default() };
+            let session = SessionId {
+                uuid: core.documents(&caller).new_uuid(),
+                user: SessionId::PROJECTIONS,
+            };
             let id = TransactionId { session, number: 0 };
             let worker = Worker {
                 core,
@@ -140,8 +148,10 @@ struct Worker {
 
 impl Worker {
     async fn run(mut self) {
-        let mut known = None;
+        let (mut known, log) = (None, self.log());
         while self.partition.serves().is_ok()
+            && self.version.runs_here(&self.core.catalog.borrow())
+            && self.log() == log
             && self.version.is_current(&self.core.catalog.borrow())
             && self.core.catalog.borrow().topic_by_id(self.feed.topic_id).is_some()
             && !self.core.lifecycle.is_stopping()
@@ -155,6 +165,16 @@ impl Worker {
             }
         }
         self.workers.running.borrow_mut().remove(&(self.version.target.topic_id, self.feed));
+    }
+
+    /// Returns the [`Progress::log`] of the feed. Each home of a collection has other offsets.
+    fn log(&self) -> u64 {
+        let catalog = self.core.catalog.borrow();
+        let source = catalog.topic_by_id(self.feed.topic_id).filter(|_| !self.feed.is_retry);
+        let stream = source.and_then(|it| catalog.stream_of(it)).filter(|it| it.author().is_some());
+        stream.map_or(0, |it| {
+            it.id ^ u64::from(it.definition.collection.as_ref().map_or(0, |_| it.opening.epoch))
+        })
     }
 
     fn projections(&self) -> Projections<'_> {
@@ -185,6 +205,9 @@ impl Worker {
         let mut inputs = self.read(&before, limit).await?;
         // The marker of a producer's transaction may follow what was read.
         self.pass(inputs.commit_ms.max(self.partition.marker_ms.get())).await;
+        if before.next < before.repeated_end && self.refusal.is_none() {
+            Box::pin(self.refresh(&mut inputs)).await?;
+        }
         let count = inputs.count;
         let had_memory = self.has_memory();
         let results = self.evaluate(&mut inputs).await;
@@ -253,7 +276,7 @@ impl Worker {
         let (documents, id) = (self.documents(), self.version.progress_id(self.feed));
         loop {
             if let Some(stored) = self.projections().read_progress(doc! {"_id": &id}).await?.pop() {
-                return Ok(Progress::of(&stored));
+                return self.adopt(Progress::of(&stored)).await;
             }
             let state = self.partition.state().map_err(unavailable)?;
             let next = match self.version.definition.start {
@@ -269,7 +292,7 @@ impl Worker {
                 }
             };
             let (next, first_end) = (next.max(state.start_offset), state.stable_offset);
-            let first = Progress { next, first_end, ..Progress::default() };
+            let first = Progress { next, first_end, log: self.log(), ..Progress::default() };
             let statements = vec![Statement::Insert(first.to_document(&id))];
             let write = Write { statements, ..Write::default() };
             let written = documents.writes().write(&progress_namespace(), write, true).await?;
@@ -278,6 +301,43 @@ impl Worker {
                 result => drop(result?),
             }
         }
+    }
+
+    /// Returns the progress in the log of this region, given one that another may have stored.
+    async fn adopt(&self, stored: Progress) -> Result<Progress> {
+        let mut progress = Progress { log: self.log(), ..stored.clone() };
+        if stored.log == progress.log {
+            return Ok(stored);
+        }
+        let is_first_home = self.partition.regional.role().is_some_and(|role| role.epoch <= 1);
+        match self.version.definition.source {
+            _ if stored.log == 0 && is_first_home => {}
+            Source::Collection(_) => {
+                let state = self.partition.state().map_err(unavailable)?;
+                (progress.next, progress.first_end) = (state.start_offset, state.stable_offset);
+                progress.repeated_end = state.stable_offset;
+            }
+            Source::Topic(_) if stored.log == 0 || progress.log == 0 => {}
+            Source::Topic(_) => {
+                return Err(DocumentError::failed(
+                    Code::NAMESPACE_NOT_FOUND,
+                    "its source was deleted",
+                ));
+            }
+        }
+        let id = self.version.progress_id(self.feed);
+        let filter = doc! {"_id": &id, "next": stored.next.0 as i64};
+        self.projections().update_progress(filter, progress.to_document(&id)).await?;
+        Ok(progress)
+    }
+
+    /// Replaces the changes of a collection with the current states of their documents. The result
+    /// of an old change must not replace a later one.
+    async fn refresh(&self, inputs: &mut Inputs) -> Result<()> {
+        let Source::Collection(namespace) = &self.version.definition.source else { return Ok(()) };
+        let filter = doc! {"_id": {"$in": Vec::from_iter(inputs.changed.values().cloned())}};
+        inputs.documents = self.documents().queries().read_stored(namespace, filter).await?;
+        Ok(())
     }
 
     /// Reads and decodes the next records.
@@ -359,6 +419,14 @@ impl Worker {
         let (outside, version) = (self.documents(), &self.version);
         if !quarantined.is_empty() {
             Projections::new(&self.core, &self.caller).create_quarantine(version).await?;
+            let is_replicated =
+                |name: &str| self.core.route(name).is_some_and(|it| it.stream.is_some());
+            if is_replicated(&version.namespace().topic()) && !is_replicated(&version.quarantine())
+            {
+                return Err(
+                    no_such_transaction("the regions are agreeing on its quarantine").into()
+                );
+            }
         }
         let step = outside.transactions().start_transaction(self.id, ReadConcern::Committed)?;
         let caller = step.caller(&self.caller);

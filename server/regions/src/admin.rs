@@ -2,12 +2,13 @@
 
 use crate::{
     Regions,
+    copies::{source_of, was_split},
     messages::{Call, Progress, Result, caller, refused, unavailable},
 };
 use millpond_bson::Document;
 use millpond_metadata::catalog::{
-    CONFLICTS, DROPPED, Namespace, STAGING, Topic,
-    regions::{Edit, Mode, Region, RegionId, RegionMap, Stream},
+    CONFLICTS, ClusterVersion, DROPPED, Namespace, STAGING, Topic,
+    regions::{Edit, Mode, Region, RegionId, RegionMap, Rule, Stream},
 };
 use millpond_query::index::Index;
 use millpond_router::options_of;
@@ -37,9 +38,10 @@ pub enum RegionCommand {
         /// Whether it is gone for good: its vote is not needed, and its homes move without it.
         force: bool,
     },
-    /// Gives all regions a topic or a collection that only this one has.
+    /// Gives all regions a topic or a collection that only this one has, or all that match a pattern,
+    /// now and later. For those that are replicated, it changes the mode or the policy.
     Replicate {
-        /// The name of the topic, or `database.collection`.
+        /// The name of a topic, of a database, or `database.collection`; or a pattern with `*`.
         topic: String,
         /// Who writes.
         mode: Mode,
@@ -48,12 +50,12 @@ pub enum RegionCommand {
     },
     /// Makes a topic local in every region.
     Unreplicate {
-        /// The name of the topic, or `database.collection`.
+        /// As for [`RegionCommand::Replicate`].
         topic: String,
     },
     /// Moves homes without losing a write, and waits until the new home accepts writes.
     Switchover {
-        /// The topic; `None` for all.
+        /// A topic, a database or a pattern, which moves with all that share its home; `None` for all.
         topic: Option<String>,
         /// The name of the new home.
         to: String,
@@ -64,6 +66,9 @@ impl Regions {
     /// Executes a command on any core of any region.
     pub async fn change(&self, command: RegionCommand) -> Result<()> {
         self.core.documents(&caller()).metadata().catch_up().await.map_err(unavailable)?;
+        if self.core.catalog.borrow().version() < ClusterVersion::REGION_JOURNALS {
+            return Err(refused("finalize the upgrade of this cluster first"));
+        }
         match command {
             RegionCommand::Add { name, addresses } => {
                 Box::pin(self.add_region(name, addresses)).await
@@ -76,14 +81,7 @@ impl Regions {
                 Err(refused(format_args!("{CONFLICTS} is always replicated")))
             }
             RegionCommand::Unreplicate { topic } => {
-                let (map, name) = (self.region_map()?, self.topic_name(&topic));
-                let Some(stream) = map.streams.get(&name) else {
-                    return self.existing_topic(&name).map(drop);
-                };
-                for region in map.regions.keys() {
-                    check_gaps_passed(self, &map, *region, &name).await?;
-                }
-                self.agree(&[Edit::Unreplicate(stream.id)], &[]).await
+                self.unreplicate(&self.topic_name(&topic)).await
             }
             RegionCommand::Switchover { topic, to } => self.switch_over(topic, &to).await,
         }
@@ -95,17 +93,52 @@ impl Regions {
         Ok(self.core.catalog.borrow().regions().map.clone())
     }
 
-    /// Returns the name of the topic that a user means: a collection's has some bytes escaped.
+    /// Returns the name of the topic that a user means, or the pattern of a database. The name of a
+    /// collection's topic has some bytes escaped.
     fn topic_name(&self, given: &str) -> String {
         let catalog = self.core.catalog.borrow();
         let collection = Namespace::parse(given).ok().and_then(|name| catalog.collection(&name));
-        collection.map_or(given, |topic| &topic.name).to_owned()
+        if let Some(topic) = collection.or(catalog.topic(given)) {
+            return topic.name.clone();
+        }
+        let database = given.strip_suffix(".*").unwrap_or(given);
+        let Ok(example) = Namespace::new(database, "c").map(|it| it.topic().into_owned()) else {
+            return given.to_owned();
+        };
+        let pattern = format!("{}*", &example[..example.len() - 1]);
+        let is_in_it = |it: &Topic| {
+            it.collection.as_ref().is_some_and(|it| it.namespace.database() == database)
+        };
+        let exists =
+            catalog.topics().any(is_in_it) || catalog.regions().map.rules.contains_key(&pattern);
+        if exists { pattern } else { given.to_owned() }
+    }
+
+    async fn unreplicate(&self, name: &str) -> Result<()> {
+        let map = self.region_map()?;
+        match map.streams.get(name) {
+            Some(Stream { follows: Some(key), .. }) => {
+                return Err(refused(format_args!(
+                    "{name} is replicated as a part of {key}: unreplicate that"
+                )));
+            }
+            None if !name.contains('*') => self.existing_topic(name).map(drop)?,
+            _ => {}
+        }
+        let mut edits = vec![Edit::RemoveRule(name.to_owned())];
+        for (name, stream) in map.group(name) {
+            for region in map.regions.keys() {
+                check_gaps_passed(self, &map, *region, name).await?;
+            }
+            edits.push(Edit::Unreplicate(stream.id));
+        }
+        self.agree(&edits, &[]).await
     }
 
     fn existing_topic(&self, name: &str) -> Result<Topic> {
         let found = self.core.catalog.borrow().topic(name).cloned();
         found.ok_or_else(|| {
-            refused(format_args!("this region has no topic or collection {name:.300}"))
+            refused(format_args!("this region has no topic, collection or database {name:.300}"))
         })
     }
 
@@ -156,7 +189,7 @@ impl Regions {
         let removable = |name| self.check_removable(&map, name, force);
         let ids = names.split(',').map(removable).collect::<Result<Vec<_>>>()?;
         for region in ids.iter().filter(|_| !force) {
-            for name in map.streams.keys() {
+            for (name, _) in map.topics() {
                 check_gaps_passed(self, &map, *region, name).await?;
             }
         }
@@ -172,7 +205,7 @@ impl Regions {
         let is_writer = |it: &Stream| {
             it.mode != Mode::Active && [Some(it.home), it.moving_from].contains(&Some(id))
         };
-        match map.streams.iter().find(|(_, stream)| is_writer(stream)) {
+        match map.topics().find(|(_, stream)| is_writer(stream)) {
             _ if force && is_running => {
                 Err(refused(format_args!("{name} is running: remove it without force")))
             }
@@ -184,48 +217,74 @@ impl Regions {
     }
 
     async fn replicate(&self, name: &str, mode: Mode, policy: Document) -> Result<()> {
-        let (map, topic) = (self.region_map()?, self.existing_topic(name)?);
+        let (map, is_pattern) = (self.region_map()?, name.contains('*'));
+        let me = self.core.this_region().ok_or_else(|| unavailable("this region was removed"))?;
+        let topic = if is_pattern { None } else { Some(self.existing_topic(name)?) };
         Policy::parse(&policy).map_err(refused)?;
-        if !policy.is_empty() && (mode != Mode::Active || topic.collection.is_none()) {
+        if !policy.is_empty()
+            && (mode != Mode::Active || topic.as_ref().is_some_and(|it| it.collection.is_none()))
+        {
             return Err(refused("only a collection in active mode has a policy for conflicts"));
         }
         let policy = if policy.is_empty() { Vec::new() } else { policy.as_bytes().to_vec() };
-        match map.streams.get(name) {
-            Some(known) if known.mode == mode && known.policy == policy => return Ok(()),
-            Some(known) => {
-                let mode = known.mode;
-                return Err(refused(format_args!(
-                    "{name} is already replicated in {mode} mode; its mode and policy cannot change"
-                )));
-            }
-            None => self.check_replicable(&topic, mode).await?,
+        let mut edits = mode_changes(&map, name, mode, &policy)?;
+        if map.streams.contains_key(name) {
+            return self.agree(&edits, &[]).await;
+        }
+        for topic in topic.clone().map_or_else(|| self.local_topics(name), |it| vec![it]) {
+            self.check_replicable(&topic, mode).await?;
         }
         for region in self.other_regions().into_iter().filter(|id| map.is_live(*id)) {
-            if self.call_region(region, Call::HasTopic(name.to_owned())).await?.decode()? {
+            let found: Option<String> =
+                self.call_region(region, Call::FindTopic(name.to_owned())).await?.decode()?;
+            if let Some(found) = found.filter(|_| !map.rules.contains_key(name)) {
                 let region = map.name_of(region);
                 return Err(refused(format_args!(
-                    "{region} has its own {name}: delete that first"
+                    "{region} has its own {found}: delete that first"
                 )));
             }
         }
-        let me = self.core.this_region().ok_or_else(|| unavailable("this region was removed"))?;
-        let gaps = self.core.catalog.borrow().all_gaps_of(&topic).cloned().unwrap_or_default();
-        let stream = Stream { gaps, ..Stream::new(self.core.rt.rand(), me, &topic, mode, policy) };
-        self.agree(&[Edit::Replicate(name.to_owned(), Box::new(stream))], &[]).await?;
+        edits.push(match &topic {
+            Some(topic) => {
+                let gaps =
+                    self.core.catalog.borrow().all_gaps_of(topic).cloned().unwrap_or_default();
+                let stream =
+                    Stream { gaps, ..Stream::new(self.core.rt.rand(), me, topic, mode, policy) };
+                Edit::Replicate(name.to_owned(), Box::new(stream))
+            }
+            None => Edit::AddRule(name.to_owned(), Rule { mode, policy, home: me }),
+        });
+        self.agree(&edits, &[]).await?;
         // From now on the catalog refuses handovers. The agent ends the replication if one came first.
-        match self.was_split(name) {
-            true => Err(refused(format_args!("{name} cannot be replicated: {SPLIT}"))),
-            false => Ok(()),
+        if self.core.catalog.borrow().topic(name).is_some_and(was_split) {
+            return Err(refused(format_args!("{name} cannot be replicated: {SPLIT}")));
         }
+        self.await_adoptions().await
+    }
+
+    /// Waits until the agent has added the topics that a pattern or a source calls for.
+    async fn await_adoptions(&self) -> Result<()> {
+        let began = self.core.rt.mono();
+        while let Some(edit @ Edit::Replicate(name, _)) = self.adoptions().first() {
+            self.region_map()?.edited(std::slice::from_ref(edit)).map_err(refused)?;
+            if Duration::from_nanos(self.core.rt.mono() - began) > MOVE_WITHIN {
+                return Err(unavailable(format_args!("the regions have not agreed on {name} yet")));
+            }
+            self.core.rt.sleep(MOVE_POLL).await;
+        }
+        Ok(())
     }
 
     async fn check_replicable(&self, topic: &Topic, mode: Mode) -> Result<()> {
         let fail =
             |why: &str| Err(refused(format_args!("{} cannot be replicated: {why}", topic.name)));
+        if source_of(&self.core.catalog.borrow(), topic).is_some() {
+            return fail(
+                "it belongs to a projection, which is replicated with a source that has a home",
+            );
+        }
         let Some(collection) = &topic.collection else {
-            if !mode.suits(topic) {
-                return fail("a compacted topic needs the mode active; or use a collection");
-            } else if topic.provisional {
+            if topic.provisional {
                 Box::pin(self.core.make_permanent(&topic.name)).await?;
             }
             return if topic.internal { fail("it is internal") } else { Ok(()) };
@@ -236,8 +295,10 @@ impl Regions {
             && topic.name != CONFLICTS
         {
             return fail("it is internal");
-        } else if has("viewOn") || has("capped") || has(millpond_router::PROJECTION_OPTION) {
-            return fail("it is a view, a projection or a capped collection");
+        } else if has("capped") || has(millpond_router::PROJECTION_OPTION) {
+            return fail("it is a capped collection, or a projection without a source");
+        } else if has("viewOn") {
+            return Ok(());
         } else if collection.shards.has_handovers() {
             return fail(SPLIT);
         }
@@ -258,22 +319,25 @@ impl Regions {
     async fn switch_over(&self, topic: Option<String>, to: &str) -> Result<()> {
         let map = self.region_map()?;
         let (home, topic) = (find_region(&map, to)?, topic.map(|it| self.topic_name(&it)));
-        let chosen =
-            map.streams.iter().filter(|(name, _)| topic.as_ref().is_none_or(|it| it == *name));
-        let ids = Vec::from_iter(chosen.map(|(_, stream)| stream.id));
-        if let Some(topic) = topic.filter(|_| ids.is_empty()) {
+        let all = map.topics().map(|(name, it)| (name, it.group(name)));
+        let all = all.chain(map.rules.keys().map(|pattern| (pattern, pattern.as_str())));
+        let chosen = all.filter(|(name, _)| topic.as_ref().is_none_or(|it| it == *name));
+        let groups = std::collections::BTreeSet::from_iter(chosen.map(|(_, group)| group));
+        if let Some(topic) = topic.as_ref().filter(|_| groups.is_empty()) {
             return Err(refused(format_args!("{topic:.300} is not replicated")));
         }
+        let ids = Vec::from_iter(groups.iter().flat_map(|key| map.group(key)).map(|(_, it)| it.id));
+        let edits = Vec::from_iter(groups.iter().map(|key| Edit::Move((*key).to_owned(), home)));
         let began = self.core.rt.mono();
         let is_late = || Duration::from_nanos(self.core.rt.mono() - began) > MOVE_WITHIN;
-        let is_settling = |map: RegionMap| {
-            let mut moved = map.streams.values().filter(|stream| ids.contains(&stream.id));
-            map.is_live(home) && moved.any(|stream| stream.unsettled.contains(&home))
-        };
-        while is_settling(self.region_map()?) && !is_late() {
+        // A region that is running will catch up, and a failover will end.
+        while Some(self.region_map()?)
+            .is_some_and(|it| it.is_live(home) && it.edited(&edits).is_err())
+            && !is_late()
+        {
             self.core.rt.sleep(MOVE_POLL).await;
         }
-        self.agree(&Vec::from_iter(ids.iter().map(|id| Edit::Move(*id, home))), &[]).await?;
+        self.agree(&edits, &[]).await?;
         loop {
             let map = self.region_map()?;
             let mut moved = map.streams.iter().filter(|(_, stream)| ids.contains(&stream.id));
@@ -285,12 +349,43 @@ impl Regions {
                     )));
                 }
                 Some((name, _)) if is_late() => {
-                    return Err(unavailable(format_args!("{to} is still catching up on {name}")));
+                    return Err(unavailable(format_args!(
+                        "{to} is still catching up on {name}, or a producer's transaction is open there"
+                    )));
                 }
                 Some(_) => self.core.rt.sleep(MOVE_POLL).await,
             }
         }
     }
+}
+
+/// Returns the edits that give the replicated topics which a name or a pattern covers a mode.
+fn mode_changes(map: &RegionMap, key: &str, mode: Mode, policy: &[u8]) -> Result<Vec<Edit>> {
+    if let Some(Stream { follows: Some(group), .. }) = map.streams.get(key) {
+        let is_unchanged = map.streams[key].mode == mode && map.streams[key].policy == policy;
+        let why = || refused(format_args!("{key} is replicated as a part of {group}: change that"));
+        return is_unchanged.then(Vec::new).ok_or_else(why);
+    }
+    let is_covered = |(name, it): &(&String, &Stream)| {
+        let leader = it.group(name);
+        leader == key
+            || !leader.contains('*')
+                && name.as_str() != CONFLICTS
+                && millpond_metadata::catalog::regions::matches(key, leader)
+    };
+    let change = |(name, it): (&String, &Stream)| {
+        if it.author().is_none() != (mode == Mode::Active)
+            || name == CONFLICTS && !policy.is_empty()
+        {
+            return Err(refused(format_args!(
+                "{name} is replicated in {} mode, which cannot change to {mode}",
+                it.mode
+            )));
+        }
+        let policy = if it.definition.collection.is_some() { policy.to_vec() } else { Vec::new() };
+        Ok(Edit::SetMode(it.id, mode, policy))
+    };
+    map.topics().filter(is_covered).map(change).collect()
 }
 
 /// Fails unless a region's copy of a topic can go on as a local one: it must have turned its
@@ -301,12 +396,14 @@ async fn check_gaps_passed(
     region: RegionId,
     name: &str,
 ) -> Result<()> {
-    let Some(stream) = map.streams.get(name).filter(|it| !it.gaps.is_empty()) else {
+    let Some(stream) =
+        map.streams.get(name).filter(|it| !it.gaps.is_empty() || map.is_voided(region, it))
+    else {
         return Ok(());
     };
     let all = regions.progress_in(region, name, stream).await;
     let is_done = |it: &Progress| it.revision == stream.revision() && it.has_passed_gaps;
-    if all.is_ok_and(|all| all.iter().all(is_done)) {
+    if all.is_ok_and(|all| all.iter().all(is_done)) && !map.is_voided(region, stream) {
         return Ok(());
     }
     Err(unavailable(format_args!(

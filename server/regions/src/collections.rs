@@ -1,77 +1,79 @@
-//! Merges the logs that a shard has in the other regions, and copies the indexes of its home.
+//! Merges the logs that a shard in active mode has in the other regions, and copies the indexes of
+//! a collection's home.
+//!
+//! Each change comes from its author. Only while that is unreachable do the others pass on their
+//! copies, from a position before which this region had the changes of all authors.
 
 use crate::{
-    cursor::Cursor,
-    messages::{Call, Result, caller, unavailable, unpack},
+    messages::{Call, Page, Pull, Result, caller, unavailable, unpack},
     worker::Worker,
 };
-use futures_lite::future::zip;
 use millpond_bson::Document;
-use millpond_metadata::catalog::regions::RegionId;
+use millpond_metadata::catalog::{Collection, regions::RegionId};
 use millpond_partition::regional::Role;
-use millpond_router::concurrent::try_join_all;
-use millpond_runtime::Rt;
+use millpond_router::{concurrent::try_join_all, options_of};
+use millpond_runtime::{Nanos, Rt};
 use millpond_shard::{ErrorKind, shipping::Shipped};
 use millpond_shard_engine::merge::merge;
 use millpond_wire::messages::Failure;
-use std::{convert::Infallible, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
 /// Interval at which a shard looks whether a region is reachable again.
 const REACHABLE_POLL: Duration = Duration::from_millis(100);
 /// Interval at which a copy requests the indexes of its home.
 const INDEXES_POLL: Duration = Duration::from_secs(1);
 
+/// For each region: a time at which it had written nothing that the shard lacks.
+type CaughtUp = RefCell<BTreeMap<RegionId, Nanos>>;
+
 impl Worker {
-    /// Plays the role of a shard. Returns once nothing is left to do in it.
-    pub(crate) async fn run_shard(&self) {
-        if let Some(former) = self.former_home() {
-            return self.take_over(former, async |source| _ = self.drain(source).await).await;
-        }
-        if self.role.writes() {
-            self.partition.regional.set_ready(self.term);
-        }
+    /// Merges the logs of all other regions. Never returns, unless there is none.
+    pub(crate) async fn follow_shards(&self) {
+        let caught_up = CaughtUp::default();
         let follow = async |source: &RegionId| {
-            self.follow(*source).await;
+            self.follow(*source, &caught_up).await;
             Ok::<_, Infallible>(())
         };
-        let merges = try_join_all(&self.core.rt, self.role.peers.iter().map(follow));
-        let (Ok(_), ()) = zip(merges, self.follow_indexes()).await;
+        let Ok(_) = try_join_all(&self.core.rt, self.role.peers.iter().map(follow)).await;
     }
 
-    /// Merges what a region has of earlier homes, and returns the position after it.
-    ///
-    /// That is not saved here: a takeover passes over void writes, which the home must reject
-    /// later.
-    async fn drain(&self, source: RegionId) -> Cursor {
-        let mut cursor = self.load_cursor(source).await;
-        while !self.persist(async || self.merge_page(&mut cursor, true).await).await {}
-        cursor
-    }
-
-    /// Merges the log of a region. Never returns.
-    async fn follow(&self, source: RegionId) {
-        let mut cursor = if self.role.writes() && self.role.failover_epoch > 0 {
-            let cursor = self.drain(source).await;
-            // `committed_end` confirms that the role is still current.
-            let end = self.persist(async || self.committed_end().await).await;
-            self.partition.regional.note_judged(source, end);
-            cursor
-        } else {
-            self.load_cursor(source).await
-        };
+    async fn follow(&self, source: RegionId, caught_up: &CaughtUp) {
+        let rt = &self.core.rt;
+        let is_reachable = |id: &RegionId| self.regions.contacts.get(*id).is_reachable(rt.mono());
+        let mut complete = self.load_cursor(source).await;
+        let (mut next, mut candidate, mut omitted) = (complete.next, None, Vec::new());
         loop {
-            self.persist(async || self.merge_page(&mut cursor, false).await).await;
-            self.save_cursor(&mut cursor);
+            // The status reports a region that is unreachable once, and not for each shard.
+            while !is_reachable(&source) {
+                rt.sleep(REACHABLE_POLL).await;
+            }
+            let others = self.role.peers.iter().copied().filter(|id| *id != source);
+            let direct = Vec::from_iter(others.filter(is_reachable));
+            if omitted.iter().any(|author| !direct.contains(author)) {
+                (next, candidate) = (complete.next, None);
+            }
+            omitted.clone_from(&direct);
+            let (pull, sent) = (
+                Pull { from: next, direct, complete: complete.next, ..Pull::default() },
+                rt.mono(),
+            );
+            let attempt = async || match is_reachable(&source) {
+                true => self.merge_page(source, pull.clone()).await.map(Some),
+                false => Ok(None),
+            };
+            let Some(page) = self.persist(attempt).await else { continue };
+            next = page.next;
+            caught_up.borrow_mut().extend(page.is_last.then_some((source, sent)));
+            let (end, read_at) = *candidate.get_or_insert((next, rt.mono()));
+            if omitted.iter().all(|author| caught_up.borrow().get(author) >= Some(&read_at)) {
+                (complete.next, candidate) = (end, Some((next, rt.mono())));
+            }
+            self.save_cursor(source, &mut complete).await;
         }
     }
 
-    /// Merges one page. Returns whether it was the last of a takeover.
-    async fn merge_page(&self, cursor: &mut Cursor, is_takeover: bool) -> Result<bool> {
-        // The status reports a region that is unreachable once, and not for each shard.
-        while !self.regions.contacts.get(cursor.source).is_reachable(self.core.rt.mono()) {
-            self.core.rt.sleep(REACHABLE_POLL).await;
-        }
-        let (page, _memory) = self.pull(cursor.source, cursor.next, is_takeover).await?;
+    async fn merge_page(&self, source: RegionId, pull: Pull) -> Result<Page> {
+        let (page, _memory) = self.pull(source, pull).await?;
         let changes: Vec<Shipped> = unpack(&page.packed)?;
         if !changes.is_empty() {
             let policy = self.partition.regional.policy();
@@ -80,24 +82,15 @@ impl Worker {
                     self.regions.record_conflict(&self.role, &policy, id, conflict, refusal).await;
                 recorded.map_err(|failure| ErrorKind::Unavailable(failure.message))
             };
-            let shard = self
-                .core
-                .shards
-                .begin(&*self.core, self.partition.group)
-                .await
-                .map_err(unavailable)?;
-            if !Box::pin(merge(&shard, &self.role, changes, record)).await.map_err(unavailable)? {
-                return Err(unavailable("the home has not decided on a write of a former home"));
-            }
+            let shard = self.core.shards.begin(&*self.core, self.partition.group).await;
+            let shard = shard.map_err(unavailable)?;
+            Box::pin(merge(&shard, &self.role, changes, record)).await.map_err(unavailable)?;
         }
-        self.check_current()?;
-        cursor.next = page.next;
-        self.partition.regional.note_merged(cursor.source, page.next);
-        Ok(page.is_last)
+        self.check_current().map(|()| page)
     }
 
     /// Gives a copy the indexes that its home has. The worker of the first shard does that for all.
-    async fn follow_indexes(&self) {
+    pub(crate) async fn follow_indexes(&self) {
         let Role { number, home, me, former_home, .. } = *self.role;
         if number > 0 || home == me || former_home.is_some() {
             return;
@@ -119,7 +112,10 @@ impl Worker {
         let topic =
             core.catalog.borrow().topic(&self.role.topic).and_then(|it| it.collection.clone());
         let is_reachable = self.regions.contacts.get(self.role.home).is_reachable(core.rt.mono());
-        let Some(collection) = topic.filter(|_| is_reachable) else { return Ok(()) };
+        let has_indexes = |it: &Arc<Collection>| !options_of(it).contains_key("viewOn");
+        let Some(collection) = topic.filter(|it| is_reachable && has_indexes(it)) else {
+            return Ok(());
+        };
         let call = Call::Indexes(collection.namespace.to_string());
         let specs = self.regions.call_region(self.role.home, call).await?.decode()?;
         self.check_current()?;

@@ -5,28 +5,96 @@
 
 use crate::{
     Regions,
-    messages::{Result, caller, unavailable},
+    messages::{Address, Result, unavailable},
 };
 use bytes::Bytes;
 use millpond_batch::{DecompressLimits, Header, Record, records};
-use millpond_bson::{DEPTH_MAX, Document, DocumentBuilder, Timestamp, Value, doc, key};
+use millpond_bson::{Array, DEPTH_MAX, Document, DocumentBuilder, Timestamp, Value, doc, key};
 use millpond_metadata::{
-    catalog::{CONFLICTS, Namespace, regions::Mode},
+    catalog::{
+        CONFLICTS,
+        regions::{Mode, RegionId},
+    },
     security::fingerprint,
 };
 use millpond_partition::regional::Role;
-use millpond_query::{Code, Error};
-use millpond_router::Written;
 use millpond_runtime::Rt;
 use millpond_shard::{
-    Action, Modify, Statement, Write,
+    Action, CommitTime, Modify, Statement,
     version::{Conflict, Policy, Versioned},
 };
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The largest conflict that is one document, and the size of a larger one's parts.
 const PART_BYTES: usize = 4 << 20;
 
+/// The `{_id: ...}` of a document, and the document before and after a transaction.
+type Changed = (Document, [Option<Document>; 2]);
+
+/// A transaction that a failover has left behind.
+#[derive(Default)]
+pub(crate) struct Unreplicated {
+    pub(crate) time: CommitTime,
+    /// By topic and key.
+    pub(crate) changes: BTreeMap<(String, Vec<u8>), Changed>,
+    /// Each has the name of its topic.
+    pub(crate) records: Vec<(String, Document)>,
+    /// The consumer groups whose offsets it has committed.
+    pub(crate) groups: BTreeSet<String>,
+}
+
+impl Unreplicated {
+    /// Adds the next change of a document.
+    pub(crate) fn add_change(&mut self, topic: &str, id: &Document, conflict: &Conflict) {
+        let key = (topic.to_owned(), id.get("_id").map(key::encode).unwrap_or_default());
+        let first = || (id.clone(), [conflict.winner.document.clone(), None]);
+        self.changes.entry(key).or_insert_with(first).1[1].clone_from(&conflict.loser.document);
+    }
+
+    pub(crate) fn add_batch(&mut self, to: &Address, batch: &Bytes) -> Result<()> {
+        for record in records(batch, DecompressLimits::default()).map_err(unavailable)? {
+            self.records
+                .push((to.topic.clone(), describe(to.number, &record.map_err(unavailable)?)));
+        }
+        Ok(())
+    }
+}
+
 impl Regions {
+    pub(crate) fn name_of(&self, region: RegionId) -> String {
+        self.core.catalog.borrow().regions().map.name_of(region)
+    }
+
+    /// Makes the conflict of a transaction durable. `identity` tells it from others of its time.
+    /// The ids of these conflicts sort by their commit times.
+    pub(crate) async fn record_transaction(
+        &self,
+        region: RegionId,
+        identity: &str,
+        transaction: Unreplicated,
+    ) -> Result<()> {
+        let Unreplicated { time, changes, records, groups } = transaction;
+        let name =
+            format!("transaction/{:016x}-{:08x}", time.0, crc32c::crc32c(identity.as_bytes()));
+        let topics =
+            changes.keys().map(|(topic, _)| topic).chain(records.iter().map(|(topic, _)| topic));
+        let (first, topics) =
+            (topics.clone().next().cloned().unwrap_or_default(), BTreeSet::from_iter(topics));
+        let changes = changes.iter().map(|((topic, _), (id, [before, after]))| {
+            doc! {"topic": topic, "key": id.get("_id"), "before": before.as_ref(), "after": after.as_ref()}
+        });
+        let records = records.iter().map(|(topic, record)| joined(&doc! {"topic": topic}, record));
+        let details = doc! {
+            "topics": Array::from_iter(topics),
+            "region": self.name_of(region),
+            "time": Timestamp::from(time),
+            "changes": Array::from_iter(changes),
+            "records": Array::from_iter(records),
+            "groups": Array::from_iter(groups),
+        };
+        self.insert_conflicts(1, self.documents_of(&first, &name, "transaction", &details)).await
+    }
+
     /// Makes the conflict of the document with this `{_id: ...}` durable. `refusal` is the error of
     /// the index that does not take the loser, if that is the cause.
     pub(crate) async fn record_conflict(
@@ -47,8 +115,7 @@ impl Regions {
         let write = format!("{:?}/{discarded:?}", id.get("_id").map(key::encode));
         let name = format!("{}/{:016x}", role.topic, u64::from_le_bytes(fingerprint(&write)));
         let side = |it: &Versioned| {
-            let stamp = it.version.stamp;
-            let region = self.core.catalog.borrow().regions().map.name_of(stamp.region);
+            let (stamp, region) = (it.version.stamp, self.name_of(it.version.stamp.region));
             doc! {"region": region, "time": Timestamp::from(stamp.time), "document": it.document.as_ref()}
         };
         let fields = Vec::from_iter(fields.into_iter().map(Value::from));
@@ -58,7 +125,7 @@ impl Regions {
             None if role.mode == Mode::Active => (name, "concurrent", details),
             None => (name, "unreplicated", details),
         };
-        self.insert_conflicts(1, self.documents_of(role, &name, kind, &details)).await
+        self.insert_conflicts(1, self.documents_of(&role.topic, &name, kind, &details)).await
     }
 
     /// Makes a conflict of each record of a batch that a failover has skipped.
@@ -69,7 +136,7 @@ impl Regions {
             let record = record.map_err(unavailable)?;
             let name = name_of_record(role, &header, record.offset);
             let details = doc! {"record": describe(role.number, &record)};
-            documents.extend(self.documents_of(role, &name, "unreplicated", &details));
+            documents.extend(self.documents_of(&role.topic, &name, "unreplicated", &details));
             count += 1;
             self.core.rt.yield_if_needed().await;
         }
@@ -87,22 +154,22 @@ impl Regions {
             statements.push(Modify { multi: true, ..Modify::new(filter, Action::Delete) }.into());
             self.core.rt.yield_if_needed().await;
         }
-        self.write_conflicts(statements).await.map(drop)
+        self.write_local(CONFLICTS, statements).await.map(drop)
     }
 
     /// Returns the documents of one conflict: one, or its parts followed by its head.
     fn documents_of(
         &self,
-        role: &Role,
+        topic: &str,
         name: &str,
         kind: &str,
         details: &Document,
     ) -> Vec<Document> {
         let head = doc! {
             "_id": name,
-            "topic": &role.topic,
+            "topic": topic,
             "kind": kind,
-            "detectedIn": self.core.catalog.borrow().regions().map.name_of(role.me),
+            "detectedIn": self.core.this_region().map(|me| self.name_of(me)),
             "detectedAt": Value::DateTime(self.core.record_ms()),
             "state": "open",
         };
@@ -111,7 +178,7 @@ impl Regions {
             return vec![whole];
         }
         // The parts of two regions must not mix, since their heads differ.
-        let whole = joined(&doc! {"_id": name, "topic": &role.topic, "kind": kind}, details);
+        let whole = joined(&doc! {"_id": name, "topic": topic, "kind": kind}, details);
         let part = |(n, bytes)| {
             doc! {"_id": format!("{name}/{n}"), "partOf": name, "bytes": Value::binary(0, bytes)}
         };
@@ -121,26 +188,11 @@ impl Regions {
     }
 
     async fn insert_conflicts(&self, count: u64, documents: Vec<Document>) -> Result<()> {
-        let new =
-            self.write_conflicts(documents.into_iter().map(Statement::Insert).collect()).await?;
+        let new = self
+            .write_local(CONFLICTS, documents.into_iter().map(Statement::Insert).collect())
+            .await?;
         self.contacts.conflicts.update(|all| all + new.min(count));
         Ok(())
-    }
-
-    /// Returns the number of documents that the statements have changed.
-    async fn write_conflicts(&self, statements: Vec<Statement>) -> Result<u64> {
-        let (caller, namespace) = (caller(), Namespace::parse(CONFLICTS).map_err(unavailable)?);
-        let write = Write { statements, ..Write::default() };
-        let written =
-            Box::pin(self.core.documents(&caller).writes().write(&namespace, write, false)).await;
-        let failed = |why: &dyn std::fmt::Display| {
-            unavailable(format_args!("cannot record a conflict: {why}"))
-        };
-        let written = written.map_err(|error| failed(&error))?;
-        if let Some(error) = first_error(&written) {
-            return Err(failed(error));
-        }
-        Ok(written.outcomes.iter().map(|outcome| outcome.count).sum())
     }
 }
 
@@ -160,12 +212,6 @@ fn name_of_record(role: &Role, batch: &Header, offset: u64) -> String {
     let (producer, index) = (role.producer_of(batch), offset.wrapping_sub(batch.base_offset));
     let record = format!("{producer}/{producer_epoch}/{base_sequence}/{base_timestamp}/{index}");
     format!("{partition}/{:016x}@{offset}", u64::from_le_bytes(fingerprint(&record)))
-}
-
-/// Returns the first error of a statement, unless that has only found its document to exist.
-pub(crate) fn first_error(written: &Written) -> Option<&Error> {
-    let mut errors = written.outcomes.iter().filter_map(|outcome| outcome.error.as_deref());
-    errors.find(|error| error.code != Code::DUPLICATE_KEY)
 }
 
 fn describe(partition: u32, record: &Record) -> Document {

@@ -3,14 +3,18 @@
 //! Each core sends its own heartbeats, so no core depends on another for its lease. The lease only
 //! bounds what a home that is cut off still acknowledges. Regions converge whatever the clocks do.
 
+use crate::{messages::Result, state::State};
 use millpond_calls::Links;
 use millpond_metadata::catalog::regions::{RegionId, RegionMap};
+use millpond_partition::Partition;
 use millpond_resources::Pool;
-use millpond_runtime::Nanos;
+use millpond_runtime::{GroupId, Nanos};
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
+    rc::Rc,
 };
+use tokio::sync::{Notify, oneshot};
 
 const MILLISECOND: Nanos = 1_000_000;
 /// How long a home accepts writes after it has sent a heartbeat that a majority has answered.
@@ -58,7 +62,24 @@ pub(crate) struct Contacts {
     pub(crate) pages: Pool,
     /// The conflicts that this core has recorded.
     pub(crate) conflicts: Cell<u64>,
+    /// The states of the workers of this core.
+    pub(crate) states: RefCell<BTreeMap<GroupId, Rc<State>>>,
+    pub(crate) has_new_roles: Notify,
+    pub(crate) watched: RefCell<Watched>,
+    /// The writes that wait for a majority, each with its tenure, and are not part of a call yet.
+    pub(crate) unconfirmed: RefCell<Vec<(u32, oneshot::Sender<Result<()>>)>>,
+    pub(crate) has_unconfirmed: Notify,
     peers: RefCell<BTreeMap<RegionId, Peer>>,
+}
+
+/// The partitions of a core that the cuts of its region read, or that decide on their transactions.
+#[derive(Clone, Default)]
+pub(crate) struct Watched {
+    /// The version of the map that their roles follow.
+    pub(crate) version: u64,
+    /// A random number, which tells this run of the core from earlier ones.
+    pub(crate) run: u64,
+    pub(crate) partitions: Rc<[Rc<Partition>]>,
 }
 
 impl Contacts {
@@ -70,6 +91,11 @@ impl Contacts {
             is_supervised: Cell::new(false),
             pages: Pool::new(pool_bytes),
             conflicts: Cell::new(0),
+            states: RefCell::default(),
+            has_new_roles: Notify::new(),
+            watched: RefCell::default(),
+            unconfirmed: RefCell::default(),
+            has_unconfirmed: Notify::new(),
             peers: RefCell::default(),
         }
     }

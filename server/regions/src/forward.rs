@@ -5,13 +5,17 @@ use crate::{
     messages::{Address, Appended, PartitionCall},
 };
 use bytes::Bytes;
-use millpond_metadata::catalog::regions::{Mode, RegionId};
+use millpond_metadata::catalog::regions::RegionId;
 use millpond_node::{Core, RegionalAppend};
-use millpond_partition::{NodeError, Produced};
+use millpond_partition::{NodeError, Produced, regional::Role};
 use millpond_query::{Code, Error as QueryError};
-use millpond_runtime::Offset;
+use millpond_runtime::{Offset, rt::timeout};
 use millpond_shard::{Error, ErrorKind, Request, Response, ShardId};
 use millpond_wire::messages::{Code as NativeCode, Failure};
+use std::time::Duration;
+
+/// How long a forwarded write waits until its own region shows it.
+const APPLIED_WAIT: Duration = Duration::from_secs(2);
 
 impl Regions {
     /// Appends a validated batch at the leader of its partition.
@@ -28,7 +32,8 @@ impl Regions {
         Ok(Produced { base_offset, duplicate, append_time_ms, start_offset })
     }
 
-    /// Appends the events of a transaction in the home of their topic; `None` if it has no home.
+    /// Appends the events of a transaction in the home of their topic; `None` if that is this region,
+    /// or was when the transaction committed.
     pub(crate) async fn publish_at_home(
         &self,
         partition: ShardId,
@@ -37,7 +42,8 @@ impl Regions {
         let append = {
             let catalog = self.core.catalog.borrow();
             let topic = catalog.topic_by_id(partition.topic_id)?;
-            let stream = catalog.stream_of(topic).filter(|it| it.mode != Mode::Active)?;
+            let role = Role::of(&catalog, topic, partition.number)?;
+            let stream = catalog.stream_of(topic).filter(|_| !role.ends_transactions())?;
             RegionalAppend {
                 region: stream.home,
                 topic: topic.name.clone(),
@@ -65,10 +71,8 @@ impl Regions {
         if request.membership.is_some() {
             let (home, topic) =
                 (self.core.catalog.borrow().regions().map.name_of(home), address.topic);
-            let message = format!(
-                "a transaction writes to {topic} only in its home region, {home}, and not in \
-                 quorum mode"
-            );
+            let message =
+                format!("a transaction writes to {topic} only in its home region, {home}");
             let error = QueryError::new(Code::OPERATION_NOT_SUPPORTED_IN_TRANSACTION, message);
             return Err(ErrorKind::Failed(error).into());
         }
@@ -76,13 +80,14 @@ impl Regions {
             maybe_applied: maybe_applied || failure.code() == NativeCode::MaybeDone,
             kind: ErrorKind::Unavailable(failure.message),
         };
-        let reply = self.call_region(home, address.clone().call(PartitionCall::Write(request)));
+        let reply = self.call_region(home, address.call(PartitionCall::Write(request)));
         let reply = reply.await.map_err(|failure| failed(failure, false))?;
         let (mut result, end): (Result<Response, Error>, Offset) =
             reply.decode().map_err(|failure| failed(failure, true))?;
         if result.is_ok() {
             // The write has succeeded whether or not the copy follows in time.
-            let _ = self.call_here(address.call(PartitionCall::AwaitMerged(home, end))).await;
+            let _ =
+                timeout(&self.core.rt, APPLIED_WAIT, self.await_applied(home, end, false)).await;
         }
         if let Ok(Response::Written(written)) = &mut result {
             // The client's next read would wait for a time of the home's clock, if that is ahead.

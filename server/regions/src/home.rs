@@ -1,6 +1,6 @@
 //! The [`Home`] of a core: the owner of its regional state, and the node's way into this crate.
 
-use crate::{Regions, contacts::Contacts, forward::foreign_home};
+use crate::{Regions, confirm::unconfirmed, contacts::Contacts, forward::foreign_home};
 use bytes::Bytes;
 use millpond_calls::CallClass;
 use millpond_node::{Core, Home, NodeConfig, RegionalAppend, shared::Identity};
@@ -9,7 +9,9 @@ use millpond_resources::MemoryPermit;
 use millpond_runtime::{LocalBoxFuture, Rt};
 use millpond_shard::{Error, Request, Response, ShardId};
 use millpond_telemetry::metrics::RegionSnapshot;
+use millpond_wire::messages::Failure;
 use std::{any::Any, rc::Rc};
+use tokio::sync::oneshot;
 
 /// Returns the [`Home`] for one of the `cores` of a node. It starts no task.
 #[must_use]
@@ -48,7 +50,30 @@ impl Regions {
 
 impl Home for CoreHome {
     fn metadata_applied(&self, core: &Rc<Core>) {
-        self.regions(core).start();
+        let regions = self.regions(core);
+        if core.this_region().is_some() {
+            regions.update_watched();
+            self.contacts.has_new_roles.notify_one();
+        }
+        regions.start();
+    }
+
+    fn await_majority(&self, tenure: u32) -> LocalBoxFuture<'static, Result<(), Failure>> {
+        let (reply, confirmed) = oneshot::channel();
+        if self.contacts.is_supervised.get() {
+            self.contacts.unconfirmed.borrow_mut().push((tenure, reply));
+            self.contacts.has_unconfirmed.notify_one();
+        }
+        Box::pin(async { confirmed.await.unwrap_or_else(|_| Err(unconfirmed())) })
+    }
+
+    fn delete(
+        &self,
+        core: &Rc<Core>,
+        topic_id: u64,
+    ) -> LocalBoxFuture<'static, Result<bool, Failure>> {
+        let regions = self.regions(core);
+        Box::pin(async move { regions.delete_copies(topic_id).await })
     }
 
     fn has_lease(&self, core: &Core) -> bool {

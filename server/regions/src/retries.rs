@@ -37,7 +37,7 @@ impl Worker {
             let mut check = async |batch: &Bytes| self.check_retry(&mut skipped, batch).await;
             self.persist(async || self.for_each_batch(new.clone(), &mut check).await).await;
             cursor.next = new.end;
-            self.save_cursor(&mut cursor);
+            self.save_cursor(self.role.me, &mut cursor).await;
             self.core.rt.sleep(POLL).await;
         }
     }

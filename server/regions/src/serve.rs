@@ -1,26 +1,32 @@
 //! Executes a call on the core that [`crate::transport`] has brought it to.
 
 use crate::{
-    Regions,
+    Regions, logs,
     messages::{
-        Address, Appended, Beat, Call, Envelope, PartitionCall, Reply, Result, caller, refused,
-        unavailable,
+        Address, Appended, Beat, Call, Envelope, LogCall, PartitionCall, Reply, Result, caller,
+        refused, unavailable, within,
     },
-    source,
+    worker::Worker,
 };
 use bytes::Bytes;
-use millpond_metadata::catalog::{
-    Namespace,
-    regions::{self, RegionId},
+use millpond_batch::{Header, Marker};
+use millpond_metadata::{
+    catalog::{
+        Namespace,
+        regions::{self, RegionId, journal_owner},
+    },
+    keyed::Record,
 };
 use millpond_node::meta::Change;
-use millpond_partition::{Partition, Produced, failure::not_owner, regional::Role};
-use millpond_runtime::{Rt, rt::timeout};
+use millpond_partition::{Partition, Produced, failure::not_owner};
+use millpond_runtime::{GroupId, Offset, Rt};
 use millpond_shard::{ErrorKind, Operation, Request};
 use std::{rc::Rc, time::Duration};
 
-/// How long a forwarded write waits until its own region shows it.
-const MERGED_WAIT: Duration = Duration::from_secs(2);
+/// How long a forwarded write waits for the cut that brings it to its own region.
+const CUT_WAIT: Duration = Duration::from_secs(1);
+/// How long a call waits for a cut or for the applier. Its caller has left by then.
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl Regions {
     pub(crate) async fn execute_for_region(&self, envelope: Envelope) -> Result<Reply> {
@@ -42,9 +48,9 @@ impl Regions {
                 documents.metadata().hold_lease().await.map_err(unavailable)?;
                 Ok(Reply::of(&self.beat(map_id, wants_map.then_some(version))))
             }
-            Call::HasTopic(name) => {
+            Call::FindTopic(pattern) => {
                 documents.metadata().catch_up().await.map_err(unavailable)?;
-                Ok(Reply::of(&self.core.route(&name).is_some_and(|route| !route.provisional)))
+                Ok(Reply::of(&self.local_topics(&pattern).pop().map(|topic| topic.name)))
             }
             _ if !self.is_fellow(map_id, from) => Err(unavailable("the sender is not a region")),
             Call::Indexes(name) => {
@@ -53,8 +59,12 @@ impl Regions {
                     &documents.indexes().index_specs(&namespace).await.map_err(unavailable)?,
                 ))
             }
-            Call::ReadOffsets { number, from, version } => {
-                self.read_group_page(number, from, version).await.map(|page| Reply::of(&page))
+            Call::Round(version, step) => Ok(Reply::of(&self.serve_round(version, step).await?)),
+            Call::Log(group, call) => Box::pin(self.execute_at_log(group, call)).await,
+            Call::ResetOffsets(group, records) => {
+                let records =
+                    records.into_iter().map(|(key, value)| Record { key, value }).collect();
+                self.core.reset_offsets(&group, records).await.map(|()| Reply::of(&true))
             }
             Call::ImportOffsets(group, positions) => {
                 let offsets = positions.into_iter().map(Into::into).collect();
@@ -91,33 +101,105 @@ impl Regions {
         address: &Address,
         call: PartitionCall,
     ) -> Result<Reply> {
-        let (partition, role) = self.led_partition(address)?;
-        match call {
-            PartitionCall::Pull(pull) => source::read(self, &partition, &role, from, pull).await,
-            PartitionCall::Append { batch, synced, may_skip } if !role.is_collection => {
-                Ok(Reply::of(&self.append_for_region(&partition, batch, synced, may_skip).await?))
+        let (partition, rt) = (self.led_partition(address)?, &self.core.rt);
+        let is_collection = partition.log.is_collection(partition.group);
+        let call = match call {
+            PartitionCall::Append { batch, synced, may_skip }
+                if !is_collection && journal_owner(&address.topic).is_none() =>
+            {
+                return Ok(Reply::of(
+                    &self.append_for_region(&partition, batch, synced, may_skip).await?,
+                ));
             }
             PartitionCall::Write(request @ Request { operation: Operation::Write(_), .. }) => {
-                let mut result = self.core.execute_on_shard(partition.group, request).await;
-                if let Err(error) = &mut result
-                    && matches!(error.kind, ErrorKind::NotLeader(_))
-                {
-                    error.kind = ErrorKind::NotLeader(None);
-                }
-                let end = partition.state().map(|state| state.high_watermark).unwrap_or_default();
-                Ok(Reply::of(&(result, end)))
+                return Box::pin(self.write_for_region(partition.group, request)).await;
             }
-            PartitionCall::AwaitMerged(source, end) => {
-                let merged = partition.regional.await_merged(&role, source, end);
-                Ok(Reply::of(&timeout(&self.core.rt, MERGED_WAIT, merged).await.is_ok()))
+            call => call,
+        };
+        let state = self.contacts.states.borrow().get(&partition.group).cloned();
+        let worker = Worker::new(
+            self,
+            partition,
+            state.ok_or_else(|| unavailable("its leader is starting"))?,
+        );
+        if !matches!(call, PartitionCall::Progress) {
+            within(rt, CUT_WAIT, worker.state.until(|| worker.state.is_ready.get())).await?;
+        }
+        worker.check_current()?;
+        let done = |()| Reply::of(&true);
+        match (call, journal_owner(&address.topic)) {
+            (PartitionCall::Pull(pull), _) => Box::pin(worker.serve_pull(from, pull)).await,
+            (PartitionCall::Progress, _) => Ok(Reply::of(&worker.progress())),
+            (PartitionCall::End, _) => {
+                let end = worker.committed_end().await?;
+                worker.partition.confirm_in(worker.state.term).await?;
+                Ok(Reply::of(&(worker.role.revision, end)))
             }
-            PartitionCall::Progress => Ok(Reply::of(&self.progress_of(&partition, &role))),
-            _ => Err(refused("the call does not fit the kind of topic")),
+            (PartitionCall::ConfirmedEnd, None) if worker.role.writes() => {
+                let (role, end) = (&worker.role, worker.committed_end().await?);
+                worker.partition.confirm_in(worker.state.term).await?;
+                let cut =
+                    within(rt, WAIT_MAX, self.request_cut(role.me, role.tenure, true)).await?;
+                Ok(Reply::of(&(end, cut.end)))
+            }
+            (PartitionCall::Copy(piece), None) if !is_collection => {
+                worker.copy(&piece).await.map(done)
+            }
+            (PartitionCall::Push(push), Some(owner)) if owner == from => {
+                Ok(Reply::of(&worker.receive(push).await?))
+            }
+            (PartitionCall::AwaitApplied { end, saved }, Some(owner)) => {
+                within(rt, WAIT_MAX, worker.serve_await_applied(owner, end, saved)).await.map(done)
+            }
+            (PartitionCall::Changed, Some(_)) => {
+                worker.state.own.is_due.set(true);
+                worker.state.notify();
+                Ok(done(()))
+            }
+            (PartitionCall::Cut(demand), Some(_)) => {
+                Ok(Reply::of(&within(rt, WAIT_MAX, worker.await_cut(demand)).await?))
+            }
+            _ => Err(unavailable("the call does not fit the role of the partition")),
         }
     }
 
+    async fn write_for_region(&self, group: GroupId, request: Request) -> Result<Reply> {
+        let (mut result, mut end) = (self.core.execute_on_shard(group, request).await, Offset(0));
+        if let Err(error) = &mut result
+            && matches!(error.kind, ErrorKind::NotLeader(_))
+        {
+            error.kind = ErrorKind::NotLeader(None);
+        }
+        if let Some(me) = self.core.this_region().filter(|_| result.is_ok()) {
+            let tenure = self.core.catalog.borrow().tenure();
+            let cut = self.request_cut(me, tenure, false);
+            end = within(&self.core.rt, CUT_WAIT, cut).await.map_or(end, |cut| cut.end);
+        }
+        Ok(Reply::of(&(result, end)))
+    }
+
+    async fn execute_at_log(&self, group: GroupId, call: LogCall) -> Result<Reply> {
+        let partition = self.core.partition(group).ok_or_else(|| not_owner(None))?;
+        partition.serves()?;
+        match call {
+            LogCall::Read(from, end) => {
+                return Ok(Reply::of(&logs::read(&partition, from, end).await?));
+            }
+            LogCall::Fence(ids) => {
+                let number = self.core.catalog.borrow().partition_of(group).map_or(0, |it| it.1);
+                self.core.fence_producers(number, &ids).await?;
+            }
+            LogCall::Revoke(all) => {
+                for (id, first) in all {
+                    revoke(&partition, id as i64, first).await?;
+                }
+            }
+        }
+        Ok(Reply::of(&true))
+    }
+
     /// Returns a partition that this core leads, if it is the region's copy of the addressed one.
-    fn led_partition(&self, address: &Address) -> Result<(Rc<Partition>, Rc<Role>)> {
+    fn led_partition(&self, address: &Address) -> Result<Rc<Partition>> {
         let route = self.core.route(&address.topic);
         let place = route.as_ref().and_then(|route| route.partitions.get(address.number as usize));
         let partition =
@@ -125,7 +207,7 @@ impl Regions {
         partition.serves()?;
         let role = partition.regional.role().filter(|role| role.stream == address.stream);
         let missing = || unavailable(format_args!("the region has no copy of {}", address.topic));
-        Ok((partition, role.ok_or_else(missing)?))
+        role.map(|_| partition).ok_or_else(missing)
     }
 
     /// Appends a batch that another node has validated.
@@ -155,4 +237,20 @@ impl Regions {
             .await?;
         Ok(Appended { base_offset, duplicate, append_time_ms, start_offset })
     }
+}
+
+/// Aborts a committed transaction that began before the gap in which its partition ends.
+async fn revoke(partition: &Partition, id: i64, first: Offset) -> Result<()> {
+    let (end, now_ms) = (partition.state()?.end_offset, partition.rt().wall_ms());
+    if !partition.regional.role().is_some_and(|role| role.is_voided)
+        || !partition.regional.hides(end)
+    {
+        return Err(unavailable("the partition does not end in a gap"));
+    }
+    let epoch = partition.log.producer(partition.group, id).map_or(0, |view| view.epoch);
+    let marker = Marker::revocation(end.0.saturating_sub(first.0))
+        .batch(id, epoch, now_ms)
+        .map_err(unavailable)?;
+    let header = Header::parse(&marker).map_err(unavailable)?;
+    Ok(partition.append(marker, header, now_ms)?.wait_durable(&partition.log).await?)
 }

@@ -2,21 +2,19 @@
 
 use crate::{
     Regions,
-    messages::{Address, PartitionCall, Progress, Result, caller, unavailable},
+    messages::{Address, Backlog, PartitionCall, Progress, Result, caller, unavailable, within},
+    worker::Worker,
 };
 use millpond_metadata::catalog::{
     CatalogError,
-    regions::{RegionId, RegionMap, Stream},
+    regions::{Lack, Mode, RegionId, RegionMap, Stream, journal_owner},
 };
-use millpond_partition::{Partition, regional::Role};
 use millpond_router::concurrent::try_join_all;
-use millpond_runtime::{CoreId, Nanos, Offset, Rt, rt::timeout};
+use millpond_runtime::{CoreId, Nanos, Offset, Rt};
 use millpond_telemetry::metrics::{PeerRegionSnapshot, RegionSnapshot};
 use std::{collections::BTreeMap, time::Duration};
 
 const MILLISECOND: Nanos = 1_000_000;
-/// The lag below which a region counts as having the history.
-const CURRENT_MS_MAX: u64 = 1_000;
 /// How long the leaders of one topic's partitions may take to report.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -33,6 +31,8 @@ pub struct RegionStatus {
     pub contacts: BTreeMap<RegionId, Contact>,
     /// The replicated topics.
     pub streams: BTreeMap<String, StreamStatus>,
+    /// The topics of this region that match a pattern, and are not replicated.
+    pub left_out: Vec<String>,
 }
 
 /// What the heartbeats to another region have shown.
@@ -89,12 +89,12 @@ pub struct RegionMetric {
     pub is_lost: bool,
     /// What it lacks of the partitions that this core leads.
     pub lag: Lag,
-    /// The bytes of its responses.
+    /// The bytes that it has sent to this core.
     pub received_bytes: u64,
 }
 
-fn add_lags(sums: &mut BTreeMap<RegionId, Lag>, progress: &Progress) {
-    for (region, (records, ms)) in &progress.lags {
+fn add_lags<'a>(sums: &mut BTreeMap<RegionId, Lag>, all: impl IntoIterator<Item = &'a Backlog>) {
+    for Backlog { region, records, ms, .. } in all {
         let sum = sums.entry(*region).or_default();
         *sum = Lag { records: sum.records.saturating_add(*records), ms: sum.ms.max(*ms) };
     }
@@ -103,44 +103,89 @@ fn add_lags(sums: &mut BTreeMap<RegionId, Lag>, progress: &Progress) {
 impl Regions {
     /// Returns the state of the regions. Callable from any core.
     pub async fn status(&self) -> Result<RegionStatus> {
+        let (rt, me) = (&self.core.rt, self.core.this_region());
         self.core.documents(&caller()).metadata().catch_up().await.map_err(unavailable)?;
-        let me = self.core.this_region();
         let map = me.map(|_| self.core.catalog.borrow().regions().map.clone()).unwrap_or_default();
-        let status_of = async |(name, stream): (&String, &Stream)| {
-            Result::<_>::Ok((name.clone(), self.stream_status(name, stream).await))
+        if let Some(me) = me {
+            // The lag then includes all writes so far. A failure shows in the progress, if it lasts.
+            let _ = within(rt, TIMEOUT / 3, self.request_cut(me, map.tenure(me), false)).await;
+        }
+        let journal_of = async |region: &RegionId| {
+            let progress = within(rt, TIMEOUT, self.progress_at(self.journal_of(*region)?)).await;
+            let failed = |it: millpond_wire::messages::Failure| Progress {
+                problem: Some(it.message),
+                ..Progress::default()
+            };
+            Result::<_>::Ok((*region, progress.unwrap_or_else(failed)))
         };
-        let streams = try_join_all(&self.core.rt, map.streams.iter().map(status_of)).await?;
+        let journals =
+            BTreeMap::from_iter(try_join_all(rt, map.journals.keys().map(journal_of)).await?);
+        let status_of = async |(name, stream): (&String, &Stream)| {
+            let journal = stream.author().and_then(|author| journals.get(&author));
+            Result::<_>::Ok((name.clone(), self.stream_status(&map, name, stream, journal).await))
+        };
+        let streams = try_join_all(rt, map.topics().map(status_of)).await?;
+        let local = map.rules.keys().flat_map(|pattern| self.local_topics(pattern));
         Ok(RegionStatus {
             me,
             has_lease: self.core.home.has_lease(&self.core),
             contacts: self.other_regions().into_iter().map(|id| (id, self.contact(id))).collect(),
             streams: streams.into_iter().collect(),
+            left_out: local
+                .map(|it| it.name)
+                .filter(|name| !map.streams.contains_key(name))
+                .collect(),
             map,
         })
     }
 
-    async fn stream_status(&self, name: &str, stream: &Stream) -> StreamStatus {
+    /// `journal` is the progress of the journal in which the stream travels.
+    async fn stream_status(
+        &self,
+        map: &RegionMap,
+        name: &str,
+        stream: &Stream,
+        journal: Option<&Progress>,
+    ) -> StreamStatus {
         let failed = |problem| StreamStatus { problem: Some(problem), ..StreamStatus::default() };
         let planned = self.core.catalog.borrow().plan_copy(name, 0, 1);
-        match planned {
-            Err(CatalogError::TopicExists { .. }) => {
-                return failed("a local topic has the name: delete it to get the copy".into());
+        match (planned, self.core.this_region()) {
+            (Err(CatalogError::TopicExists { .. }), _) => {
+                failed("a local topic has the name: delete it to get the copy".into())
             }
-            Err(error) => return failed(format!("the copy cannot be created: {error}")),
-            Ok(_) => {}
-        }
-        let all = timeout(&self.core.rt, TIMEOUT, self.progress_of_all(name, stream)).await;
-        match all.unwrap_or_else(|late| Err(unavailable(late))) {
-            Ok(all) => {
-                let mut lag = BTreeMap::new();
-                all.iter().for_each(|progress| add_lags(&mut lag, progress));
-                let has_no_heir = stream.unsettled.len() >= self.other_regions().len().max(1);
-                let no_heir = "no other region has caught up since the failover, so the home \
-                               cannot move yet";
-                let problem = all.into_iter().find_map(|it| it.problem);
-                StreamStatus { problem: problem.or(has_no_heir.then(|| no_heir.into())), lag }
+            (Err(error), _) => failed(format!("the copy cannot be created: {error}")),
+            (_, None) => failed("this region was removed".into()),
+            (_, Some(me)) => {
+                match within(&self.core.rt, TIMEOUT, self.progress_in(me, name, stream)).await {
+                    Err(failure) => failed(failure.message),
+                    Ok(all) => {
+                        let (all, mut lag) = (all.iter().chain(journal), BTreeMap::new());
+                        if stream.author() == Some(me) {
+                            lag.extend(
+                                self.other_regions().into_iter().map(|id| (id, Lag::default())),
+                            );
+                        }
+                        let is_own = |it: &&Backlog| {
+                            it.stream == stream.id || journal.is_some() && it.stream == 0
+                        };
+                        add_lags(&mut lag, all.clone().flat_map(|it| &it.lags).filter(is_own));
+                        let reverting = map
+                            .regions
+                            .keys()
+                            .find(|id| map.is_live(**id) && map.is_voided(**id, stream));
+                        let reverting = reverting.map(|id| {
+                            format!(
+                                "{} has yet to revert what a failover has left behind",
+                                map.name_of(*id)
+                            )
+                        });
+                        StreamStatus {
+                            problem: { all }.find_map(|it| it.problem.clone()).or(reverting),
+                            lag,
+                        }
+                    }
+                }
             }
-            Err(failure) => failed(failure.message),
         }
     }
 
@@ -151,14 +196,10 @@ impl Regions {
             return RegionMetrics::default();
         }
         let (mut lags, mut stalled) = (BTreeMap::new(), 0);
-        for route in self.core.replicated_topics().iter().filter_map(|it| self.core.route(it)) {
-            let owned = route.partitions.iter().filter_map(|place| place.here.as_ref());
-            for partition in owned.filter(|partition| partition.serves().is_ok()) {
-                stalled += u64::from(partition.regional.problem().is_some());
-                let role = partition.regional.role();
-                role.iter()
-                    .for_each(|role| add_lags(&mut lags, &self.progress_of(partition, role)));
-            }
+        for (group, state) in self.contacts.states.borrow().iter() {
+            let Some(partition) = self.core.partition(*group) else { continue };
+            stalled += u64::from(partition.regional.problem().is_some());
+            add_lags(&mut lags, &Worker::new(self, partition, state.clone()).progress().lags);
         }
         let catalog = self.core.catalog.borrow();
         let is_missing =
@@ -195,7 +236,8 @@ impl Regions {
             lag_ms: it.lag.ms,
             received_bytes: it.received_bytes,
         });
-        let topics = catalog.regions().map.streams.keys().filter(|_| self.core.rt.core().0 == 0);
+        let topics =
+            catalog.regions().map.topics().map(|it| it.0).filter(|_| self.core.rt.core().0 == 0);
         Some(RegionSnapshot {
             has_lease,
             conflicts,
@@ -233,16 +275,6 @@ impl Regions {
         }
     }
 
-    /// Returns the progress of each partition of a topic in this region.
-    pub(crate) async fn progress_of_all(
-        &self,
-        name: &str,
-        stream: &Stream,
-    ) -> Result<Vec<Progress>> {
-        let me = self.core.this_region().ok_or_else(|| unavailable("this region was removed"))?;
-        self.progress_in(me, name, stream).await
-    }
-
     /// Returns the progress of each partition of a topic in any region.
     pub(crate) async fn progress_in(
         &self,
@@ -250,44 +282,71 @@ impl Regions {
         name: &str,
         stream: &Stream,
     ) -> Result<Vec<Progress>> {
-        let ask = async |number| {
-            let address = Address { topic: name.to_owned(), stream: stream.id, number };
-            self.call_region(region, address.call(PartitionCall::Progress)).await?.decode()
+        let ask = async |it: Address| {
+            self.call_region(region, it.call(PartitionCall::Progress)).await?.decode()
         };
-        try_join_all(&self.core.rt, (0..stream.partitions()).map(ask)).await
-    }
-
-    /// Returns the progress of a partition that this core leads.
-    pub(crate) fn progress_of(&self, partition: &Partition, role: &Role) -> Progress {
-        let (regional, now) = (&partition.regional, self.core.rt.mono());
-        let received = |peer: &RegionId| regional.receipt(*peer).map_or(Offset(0), |it| it.end);
-        let mut progress = Progress {
-            revision: role.revision,
-            takeover: regional.takeover(),
-            settled: role.peers.iter().copied().filter(|it| regional.is_settled(*it)).collect(),
-            received: role.peers.iter().map(received).min().unwrap_or(Offset(u64::MAX)),
-            has_passed_gaps: partition.has_passed_gaps(),
-            problem: regional.problem().or_else(|| regional.foreign_problem(now)),
-            ..Progress::default()
-        };
-        let Some(state) = partition.state().ok().filter(|_| role.writes()) else { return progress };
-        for peer in &role.peers {
-            let receipt = regional.receipt(*peer);
-            let from = receipt.map_or(state.start_offset, |it| it.end);
-            let records = records_between(role, from, state.high_watermark);
-            let age = receipt.map_or(self.contacts.get(*peer).silence(now), |it| now - it.as_of);
-            let ms = if records == 0 { 0 } else { age / MILLISECOND };
-            progress.lags.push((*peer, (records, ms)));
-            let is_current = receipt.is_some_and(|it| it.was_current) && ms <= CURRENT_MS_MAX;
-            progress.current_peers += u32::from(is_current);
-        }
-        progress
+        try_join_all(&self.core.rt, Address::all(name, stream).map(ask)).await
     }
 }
 
-/// Returns the number of offsets in a range that no failover has skipped.
-fn records_between(role: &Role, from: Offset, end: Offset) -> u64 {
-    let skipped =
-        role.gaps.iter().map(|gap| gap.end.min(end.0).saturating_sub(gap.start.max(from.0)));
-    end.0.saturating_sub(from.0).saturating_sub(skipped.sum())
+impl Worker {
+    /// Returns the progress of the partition.
+    pub(crate) fn progress(&self) -> Progress {
+        let (regional, role, now) = (&self.partition.regional, &self.role, self.core.rt.mono());
+        let (start, end) = self
+            .partition
+            .state()
+            .map_or(<_>::default(), |it| (it.start_offset, it.high_watermark));
+        let complete = |peer| self.state.complete.borrow().get(peer).copied().unwrap_or_default();
+        let is_journal = journal_owner(&role.topic).is_some();
+        let has_history = |stage| self.state.has_history.get() && role.lack == Some(stage);
+        let lags = role.peers.iter().filter(|_| role.writes()).flat_map(|peer| match role.mode {
+            Mode::Active => vec![self.backlog_of(*peer, start, end)],
+            _ if is_journal => self.backlogs_in_journal(*peer, end),
+            _ => Vec::new(),
+        });
+        Progress {
+            revision: role.revision,
+            lags: lags.collect(),
+            end,
+            drained: self.state.copy.drained.get(),
+            has_copied: has_history(Lack::Copying),
+            has_joined: has_history(Lack::Joining),
+            leaderless_ms: self.leaderless() / MILLISECOND,
+            received: if is_journal {
+                start
+            } else {
+                role.peers.iter().map(complete).fold(end, Offset::min)
+            },
+            has_passed_gaps: self.partition.has_passed_gaps(),
+            problem: regional.problem().or_else(|| regional.foreign_problem(now)),
+        }
+    }
+
+    /// Returns what a region has not pulled of a partition in active mode.
+    fn backlog_of(&self, region: RegionId, start: Offset, end: Offset) -> Backlog {
+        let (receipt, now) = (self.partition.regional.receipt(region), self.core.rt.mono());
+        let records = end.0.saturating_sub(receipt.map_or(start, |it| it.end).0);
+        let age =
+            receipt.map_or(self.regions.contacts.get(region).silence(now), |it| now - it.as_of);
+        Backlog {
+            stream: self.role.stream,
+            region,
+            records,
+            ms: if records == 0 { 0 } else { age / MILLISECOND },
+        }
+    }
+
+    /// Returns what a region has not applied of the journal. If that is older than the leader, and
+    /// so has no counts, one record of the stream 0 stands for it.
+    fn backlogs_in_journal(&self, region: RegionId, end: Offset) -> Vec<Backlog> {
+        let (own, now) = (&self.state.own, self.core.rt.mono());
+        let applied = own.receipts.borrow().get(&region).map(|it| it.applied).unwrap_or_default();
+        let mut all = own.ledger.borrow().backlogs(region, applied, now);
+        if applied < end.min(own.ledger.borrow().start) {
+            let ms = self.regions.contacts.get(region).silence(now) / MILLISECOND;
+            all.push(Backlog { stream: 0, region, records: 1, ms });
+        }
+        all
+    }
 }

@@ -2,24 +2,28 @@
 
 use crate::{
     Regions,
-    messages::{Address, PartitionCall, Progress, caller, unavailable},
+    barrier::mark_of,
+    messages::{PartitionCall, caller, unavailable},
+    state::State,
+    topics::abortion,
     worker::Worker,
 };
-use futures_lite::future::or;
-use millpond_metadata::catalog::regions::Mode;
-use millpond_partition::{Partition, regional::Role};
+use futures_lite::future::{or, zip};
+use millpond_batch::Header;
+use millpond_metadata::catalog::{
+    OUTBOX,
+    regions::{Mode, RegionId, journal_owner},
+};
+use millpond_router::concurrent::try_join_all;
 use millpond_runtime::{CoreId, GroupId, Rt, SchedulingClass, rt::timeout};
-use std::{collections::BTreeMap, rc::Rc, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, rc::Rc, time::Duration};
 use tokio::sync::oneshot;
 
-/// Interval at which a core looks for partitions that it has begun to lead.
-const POLL: Duration = Duration::from_millis(50);
-/// Interval at which a replica of a shard learns how much of it the other regions have, and the
-/// time for its leader to respond.
-const RECEIPTS_POLL: Duration = Duration::from_secs(5);
+/// Interval at which a core looks for partitions that it has begun to lead, and for their growth.
+const POLL: Duration = Duration::from_millis(40);
 
 /// The workers of a core. Dropping a sender stops its task.
-type Workers = BTreeMap<GroupId, (Rc<Worker>, oneshot::Sender<()>)>;
+type Workers = BTreeMap<GroupId, (Worker, oneshot::Sender<()>)>;
 
 impl Regions {
     /// Starts the supervisor if the cluster is a region and it is not running.
@@ -35,7 +39,11 @@ impl Regions {
                 }
                 std::future::pending().await
             };
-            or(regions.supervise(), or(agent, Box::pin(release_tombstones(&regions)))).await;
+            let confirm = or(regions.confirm_writes(), Box::pin(regions.relax_restraints()));
+            let watch = or(regions.report_growth(), Box::pin(regions.prepare_outbox()));
+            or(regions.supervise(), or(or(agent, confirm), watch)).await;
+            regions.contacts.unconfirmed.take();
+            regions.contacts.watched.borrow_mut().partitions = Rc::default();
             regions.contacts.is_supervised.set(false);
         });
     }
@@ -44,13 +52,17 @@ impl Regions {
         let mut workers = Workers::new();
         while self.core.this_region().is_some() && !self.core.lifecycle.is_stopping() {
             self.start_heartbeats();
-            workers.retain(|_, (worker, _)| worker.is_current());
+            workers
+                .extract_if(.., |_, (worker, _)| !worker.is_current())
+                .for_each(|(_, it)| it.0.stop());
             for topic in self.core.replicated_topics() {
                 self.start_workers_of(&topic, &mut workers);
                 self.core.rt.yield_if_needed().await;
             }
-            self.core.rt.sleep(POLL).await;
+            // A change of the catalog ends the wait early.
+            let _ = timeout(&self.core.rt, POLL, self.contacts.has_new_roles.notified()).await;
         }
+        workers.values().for_each(|(worker, _)| worker.stop());
     }
 
     fn start_workers_of(&self, topic: &str, workers: &mut Workers) {
@@ -59,41 +71,47 @@ impl Regions {
             if !workers.contains_key(&partition.group)
                 && let (Ok(term), Some(role)) = (partition.serves(), partition.regional.role())
             {
-                let (regions, partition) = (self.clone(), Rc::clone(partition));
                 let worker =
-                    Rc::new(Worker { core: Rc::clone(&self.core), regions, partition, role, term });
+                    Worker::new(self, Rc::clone(partition), Rc::new(State::new(role, term)));
                 let (stop, stopped) = oneshot::channel();
-                workers.insert(worker.partition.group, (Rc::clone(&worker), stop));
+                self.contacts.states.borrow_mut().insert(partition.group, Rc::clone(&worker.state));
+                workers.insert(partition.group, (worker.clone(), stop));
                 self.core.rt.spawn("replicate a partition", SchedulingClass::Serve, async move {
                     or(async { drop(stopped.await) }, Box::pin(worker.run())).await;
                 });
             }
         }
     }
-}
 
-/// Lets the logs of collections forget the deletes that all other regions have. Never returns.
-async fn release_tombstones(regions: &Regions) {
-    let core = &regions.core;
-    let release = async |shard: &Partition| {
-        let role = shard.regional.role()?;
-        let Role { topic, stream, number, .. } = Role::clone(&role);
-        let call =
-            regions.call_here(Address { topic, stream, number }.call(PartitionCall::Progress));
-        let progress: Progress =
-            timeout(&core.rt, RECEIPTS_POLL, call).await.ok()?.ok()?.decode().ok()?;
-        shard.regional.has_role(&role).then(|| shard.regional.set_received(progress.received))
-    };
-    loop {
-        core.rt.sleep(RECEIPTS_POLL).await;
-        for topic in core.replicated_topics() {
-            let Some(route) = core.route(&topic).filter(|it| it.collection.is_some()) else {
-                continue;
-            };
-            for shard in route.partitions.iter().filter_map(|place| place.here.as_ref()) {
-                if release(shard).await.is_some() {
-                    shard.log.keep_tombstones(shard.group, shard.regional.unreceived());
-                }
+    /// Lets the cutter know when a log that this core leads has changed. Never returns.
+    async fn report_growth(&self) {
+        let mut reported = 0;
+        loop {
+            self.core.rt.sleep(POLL).await;
+            let watched = Rc::clone(&self.contacts.watched.borrow().partitions);
+            let marks = watched.iter().filter_map(|partition| mark_of(partition, 0));
+            let sum =
+                marks.fold(0, |sum: u64, it| sum.wrapping_add(it.start.0).wrapping_add(it.end.0));
+            if std::mem::replace(&mut reported, sum) != sum
+                && let Some(Ok(journal)) = self.core.this_region().map(|me| self.journal_of(me))
+            {
+                // The cutter also looks by itself.
+                let call = Box::pin(self.call_here(journal.call(PartitionCall::Changed)));
+                let _ = timeout(&self.core.rt, 10 * POLL, call).await;
+            }
+        }
+    }
+
+    /// Lets each leader of the outbox confirm its catalog, as a worker does. Never returns.
+    async fn prepare_outbox(&self) {
+        loop {
+            self.core.rt.sleep(POLL).await;
+            let outbox = self.core.route(OUTBOX).and_then(|it| it.partitions.first()?.here.clone());
+            if let Some((outbox, Ok(term))) = outbox.as_ref().map(|it| (it, it.serves()))
+                && !outbox.regional.is_ready(term)
+                && self.core.documents(&caller()).metadata().catch_up().await.is_ok()
+            {
+                outbox.regional.set_ready(term);
             }
         }
     }
@@ -101,14 +119,62 @@ async fn release_tombstones(regions: &Regions) {
 
 impl Worker {
     async fn run(&self) {
-        if self.role.mode != Mode::Active {
+        let (role, caller) = (&self.role, caller());
+        if role.mode != Mode::Active {
             // An earlier leader may have acted on a later map than this node has applied.
-            let caller = caller();
             let documents = self.core.documents(&caller);
             self.persist(async || documents.metadata().catch_up().await.map_err(unavailable)).await;
         }
-        if self.is_current() {
-            if self.role.is_collection { self.run_shard().await } else { self.run_topic().await }
+        if !self.is_current() {
+            return;
         }
+        if !role.is_collection && !role.is_voided {
+            self.persist(async || self.pass_gaps().await).await;
+        }
+        if role.writes() {
+            self.partition.regional.set_ready(self.state.term);
+        }
+        self.state.is_ready.set(true);
+        self.state.notify();
+        match (journal_owner(&role.topic), role.mode, role.is_collection) {
+            (Some(owner), ..) => Box::pin(self.run_journal(owner)).await,
+            (_, Mode::Active, true) => _ = zip(self.follow_shards(), self.follow_indexes()).await,
+            (_, Mode::Active, false) if role.writes() => {}
+            (_, Mode::Active, false) => self.follow_lane().await,
+            _ if role.is_voided => {}
+            (_, _, true) => _ = zip(self.copy_history(), self.follow_indexes()).await,
+            (_, _, false) => _ = zip(self.copy_history(), self.withdraw_retried()).await,
+        }
+    }
+
+    async fn run_journal(&self, owner: RegionId) {
+        let role = &self.role;
+        if owner != role.me && role.home == role.me {
+            zip(self.drain_journal(owner), self.run_applier(owner)).await;
+        } else if owner != role.me {
+            or(self.follow_journal(owner), self.run_applier(owner)).await;
+        } else if role.is_voided && role.writes() {
+            self.run_revert().await;
+        } else if role.writes() {
+            let push = async |peer: &RegionId| {
+                self.push_to(*peer).await;
+                Ok::<_, Infallible>(())
+            };
+            let (Ok(_), ()) =
+                zip(try_join_all(&self.core.rt, role.peers.iter().map(push)), self.run_cutter())
+                    .await;
+        }
+    }
+
+    /// Ends the calls that wait for this worker. In a copy that has become a local topic, no marker
+    /// would end the transactions of the home.
+    fn stop(&self) {
+        self.state.end();
+        self.regions.contacts.states.borrow_mut().remove(&self.partition.group);
+        let is_orphan = self.partition.regional.role().is_none() && !self.role.ends_transactions();
+        while let Some(marker) = abortion(&self.partition).filter(|_| is_orphan)
+            && let Ok(header) = Header::parse(&marker)
+            && self.partition.append(marker, header, self.core.record_ms()).is_ok()
+        {}
     }
 }

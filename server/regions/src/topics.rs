@@ -1,43 +1,41 @@
 //! Copies a partition of a plain topic, batch by batch and at the same offsets.
 //!
 //! Only one region ever writes an offset, so a copy can continue from any region that has the
-//! records. Offsets that a copy does not get are taken by empty batches.
+//! records. Offsets that a copy does not get are taken by empty batches. The copy of a topic with a
+//! home also has the open transactions and the markers.
 
 use crate::{
-    messages::{Result, unavailable, unpack},
+    messages::{Piece, Pull, Reply, Result, unavailable, unpack},
     worker::Worker,
 };
-use bytes::{Bytes, BytesMut};
-use futures_lite::future::zip;
-use millpond_batch::{Header, check, strip_producer};
+use bytes::BytesMut;
+use millpond_batch::{Header, Marker, Producer, check, stamp_producer, strip_producer};
 use millpond_log::DiskUse;
-use millpond_metadata::catalog::regions::{Mode, RegionId};
-use millpond_partition::{CAPACITY_WAIT, empty_batch};
+use millpond_metadata::catalog::regions::{Lack, Mode, RegionId};
+use millpond_partition::{CAPACITY_WAIT, Partition, empty_batch};
 use millpond_runtime::{Offset, Rt};
 
 impl Worker {
-    /// Plays the role of a plain topic's partition. Returns once nothing is left to do in it.
-    pub(crate) async fn run_topic(&self) {
-        self.persist(async || self.pass_gaps().await).await;
-        zip(self.copy_or_open(), self.withdraw_retried()).await;
-    }
-
-    async fn copy_or_open(&self) {
-        if let Some(former) = self.former_home() {
-            let drain =
-                async |source| while !self.persist(async || self.copy(source).await).await {};
-            return self.take_over(former, drain).await;
-        }
-        if self.role.writes() {
-            return self.partition.regional.set_ready(self.term);
-        }
+    /// Copies the lane of another region. Never returns.
+    pub(crate) async fn follow_lane(&self) {
+        let copy = async || {
+            let source = self.source()?;
+            let (piece, _, _memory) = self.pull_piece(source, Pull::default()).await?;
+            self.extend(&piece).await?;
+            // Records that are deleted in the region that writes them are deleted everywhere.
+            if self.role.writer == Some(source) {
+                self.committed_end().await?;
+                self.expire(piece.start)?;
+            }
+            Ok(())
+        };
         loop {
-            self.persist(async || self.copy(self.source()?).await).await;
+            self.persist(&copy).await;
         }
     }
 
     /// Returns the region to copy from: the writer, or any other while that is unreachable.
-    fn source(&self) -> Result<RegionId> {
+    pub(crate) fn source(&self) -> Result<RegionId> {
         let (now, peers) = (self.core.rt.mono(), self.role.peers.iter().copied());
         let reachable =
             Vec::from_iter(peers.filter(|id| self.regions.contacts.get(*id).is_reachable(now)));
@@ -46,77 +44,123 @@ impl Worker {
         writer.or_else(|| any().copied()).ok_or_else(|| unavailable("no other region is reachable"))
     }
 
-    /// Copies one page. Returns whether it was the last of a takeover.
-    async fn copy(&self, source: RegionId) -> Result<bool> {
-        let (from, is_takeover) = (self.pass_gaps().await?, self.former_home().is_some());
-        let (page, _memory) = self.pull(source, from, is_takeover).await?;
-        for batch in unpack::<Vec<Bytes>>(&page.packed)? {
-            let base = Offset(check(&batch).map_err(unavailable)?.base_offset);
-            self.append_at(base, Some(BytesMut::from(&batch[..]))).await?;
-        }
-        self.append_at(page.next, None).await?;
-        let start = page.start.min(self.committed_end().await?);
-        // Records that are deleted in the region that writes them are deleted everywhere.
-        if self.role.writer == Some(source) && start > self.partition.state()?.start_offset {
-            self.partition.log.expire(self.partition.group, start).map_err(unavailable)?;
-        }
-        Ok(page.is_last)
+    /// Pulls what follows the end of the log. Also returns [`Page::committed`](crate::messages::Page).
+    pub(crate) async fn pull_piece(
+        &self,
+        source: RegionId,
+        pull: Pull,
+    ) -> Result<(Piece, Offset, Reply)> {
+        self.pass_gaps().await?;
+        let from = self.committed_end().await?;
+        let (page, reply) = self.pull(source, Pull { from, ..pull }).await?;
+        let piece =
+            Piece { from, next: page.next, batches: unpack(&page.packed)?, start: page.start };
+        Ok((piece, page.committed, reply))
     }
 
-    /// Moves the end of the log out of a gap, after recording what it has there as conflicts.
-    /// Returns the end, which is committed.
-    async fn pass_gaps(&self) -> Result<Offset> {
-        loop {
-            let end = self.committed_end().await?;
-            let Some(gap) = self.role.next_gap(end).filter(|gap| gap.contains(&end)) else {
-                return Ok(end);
-            };
-            if self.partition.has_open_transaction() {
-                return Err(unavailable("a transaction is still open"));
+    /// Applies a piece that the journal of a home has brought.
+    pub(crate) async fn copy(&self, piece: &Piece) -> Result<()> {
+        if self.role.writes() {
+            return Ok(());
+        }
+        self.pass_gaps().await?;
+        if piece.from > self.partition.state()?.end_offset {
+            let behind = || unavailable(format_args!("{} is copying its history", self.role.topic));
+            return (self.role.lack == Some(Lack::Copying)).then_some(()).ok_or_else(behind);
+        }
+        self.extend(piece).await?;
+        self.committed_end().await?;
+        self.expire(piece.start)
+    }
+
+    /// Appends what the log lacks of a piece that begins within it, without waiting for the commit.
+    pub(crate) async fn extend(&self, piece: &Piece) -> Result<()> {
+        for batch in &piece.batches {
+            let header = check(batch).map_err(unavailable)?;
+            if header.count > 0 {
+                self.append_at(Offset(header.base_offset), Some(BytesMut::from(&batch[..])))
+                    .await?;
             }
-            let record =
-                async |batch: &Bytes| self.regions.record_unreplicated(&self.role, batch).await;
-            self.for_each_batch(gap.start..end, record).await?;
-            self.append_at(gap.end, None).await?;
         }
+        self.append_at(piece.next, None).await
     }
 
-    /// Extends the log to `base`, and appends a batch there. The log may be longer without a batch.
+    /// Deletes the records before an offset.
+    pub(crate) fn expire(&self, start: Offset) -> Result<()> {
+        if start <= self.partition.state()?.start_offset {
+            return Ok(());
+        }
+        self.partition.log.expire(self.partition.group, start).map_err(unavailable)
+    }
+
+    /// Moves the end of the log out of a gap.
+    pub(crate) async fn pass_gaps(&self) -> Result<()> {
+        self.append_at(Offset(0), None).await
+    }
+
+    /// Extends the log to `base`, and appends a batch there unless it is longer. The log never
+    /// ends in a gap afterwards: the transactions that are open there are aborted.
     async fn append_at(&self, base: Offset, mut batch: Option<BytesMut>) -> Result<()> {
         let partition = &self.partition;
         loop {
+            self.check_current()?;
+            let end = partition.state()?.end_offset;
+            let gap = self.role.next_gap(end);
+            let next = match gap.clone().filter(|gap| gap.contains(&end)) {
+                Some(_) if self.role.is_voided => {
+                    return Err(unavailable(
+                        "the region is reverting what a failover has left behind",
+                    ));
+                }
+                Some(gap) => abortion(partition).unwrap_or_else(|| empty_batch(gap.end.0 - end.0)),
+                None if end < base => {
+                    empty_batch(gap.map_or(base, |it| base.min(it.start)).0 - end.0)
+                }
+                None => match batch.take().filter(|_| end == base) {
+                    Some(batch) => batch,
+                    None => return Ok(()),
+                },
+            };
+            self.append_copy(next)?;
             self.core.rt.yield_if_needed().await;
             if !partition.log.admits() {
                 partition.log.wait_turn(CAPACITY_WAIT).await;
             }
-            self.check_current()?;
-            let next = match base.0.checked_sub(partition.state()?.end_offset.0) {
-                // Only a takeover reads from several regions at once.
-                None if batch.is_some() && self.former_home().is_none() => {
-                    return Err(unavailable(format_args!("the copy already has offset {base}")));
-                }
-                None => None,
-                Some(0) => batch.take(),
-                Some(missing) => Some(empty_batch(missing)),
-            };
-            let Some(next) = next else { return Ok(()) };
-            self.append_copy(next)?;
         }
     }
 
     /// Appends a batch. It keeps its producer if this region can become the home and then continue
-    /// the sequence. Transactions belong to the region that took the batch.
+    /// the sequence.
     fn append_copy(&self, mut batch: BytesMut) -> Result<()> {
-        let (partition, now_ms) = (&self.partition, self.core.record_ms());
-        let mut header = Header::parse(&batch).map_err(unavailable)?;
-        let keeps_producer = self.role.mode != Mode::Active
-            && !header.is_transactional()
-            && partition.log.adopt_sequence(partition.group, &header);
-        if !keeps_producer {
-            strip_producer(&mut batch);
-            header = Header::parse(&batch).map_err(unavailable)?;
+        let Partition { log, group, .. } = &*self.partition;
+        let header = Header::parse(&batch).map_err(unavailable)?;
+        if self.role.mode == Mode::Active || !log.adopt_sequence(*group, &header) {
+            let open = log.producer(*group, header.producer_id).filter(|it| it.open.is_some());
+            match open.filter(|_| header.is_transactional() && !header.is_control()) {
+                // Deleted records have left a hole in the sequence of a transaction.
+                Some(view) => {
+                    let base_sequence =
+                        view.last_sequence.map_or(0, |last| last.wrapping_add(1).max(0));
+                    stamp_producer(
+                        &mut batch,
+                        Producer { id: header.producer_id, epoch: view.epoch, base_sequence },
+                    );
+                }
+                // Without its producer, the batch would count as committed.
+                None if header.is_transactional() && self.role.mode != Mode::Active => {}
+                None => strip_producer(&mut batch),
+            }
         }
-        partition.append_unchanged(batch, header, now_ms, DiskUse::Normal)?;
+        let header = Header::parse(&batch).map_err(unavailable)?;
+        self.partition.append_unchanged(batch, header, self.core.record_ms(), DiskUse::Normal)?;
         Ok(())
     }
+}
+
+/// Returns a marker that aborts one of the open transactions of a partition.
+pub(crate) fn abortion(partition: &Partition) -> Option<BytesMut> {
+    let all = partition.has_open_transaction().then(|| partition.log.producers(partition.group))?;
+    let (id, view) = all.into_iter().find(|(_, view)| view.open.is_some())?;
+    let marker = Marker { commit: false, number: view.ended.saturating_add(1) };
+    marker.batch(id, view.epoch, partition.rt().wall_ms()).ok()
 }

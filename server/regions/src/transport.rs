@@ -10,7 +10,7 @@ use bytes::Bytes;
 use millpond_calls::{CallClass, CallError, Destination, Message};
 use millpond_coordinator::partition_of;
 use millpond_metadata::{
-    catalog::{META, OFFSETS, Partition, regions::RegionId},
+    catalog::{LogDirId, META, OFFSETS, Partition, regions::RegionId},
     security::fingerprint,
 };
 use millpond_resources::MemoryPermit;
@@ -91,7 +91,10 @@ impl Regions {
         request: Bytes,
     ) -> (Bytes, Option<MemoryPermit>) {
         let reply = match proto::decode(&request) {
-            Ok(envelope) if class.is_between_regions() => self.deliver(envelope).await,
+            Ok(envelope @ Envelope { from, .. }) if class.is_between_regions() => {
+                self.contacts.update(from, |peer| peer.received_bytes += request.len() as u64);
+                self.deliver(envelope).await
+            }
             Ok(envelope) => self.execute_at_owner(envelope).await,
             Err(error) => Err(unavailable(error)),
         };
@@ -108,13 +111,13 @@ impl Regions {
             return self.execute_for_region(envelope).await;
         };
         let mut node = self.core.leaders.leader_or_preferred(&place);
-        let mut result = self.relay(node, &place, &envelope).await;
+        let mut result = self.relay(node, place.log_dir, &envelope).await;
         for _ in 1..HOPS_MAX {
             match &result {
                 Err(it) if it.code() == Code::NotOwner && ![0, node.0].contains(&it.node_id) => {
                     node = NodeId(it.node_id);
                     self.core.query_leaders([(place.group, place.nodes())].into());
-                    result = self.relay(node, &place, &envelope).await;
+                    result = self.relay(node, place.log_dir, &envelope).await;
                 }
                 _ => break,
             }
@@ -126,12 +129,21 @@ impl Regions {
         })
     }
 
-    async fn relay(&self, node: NodeId, place: &Partition, envelope: &Envelope) -> Result<Reply> {
+    /// Calls a node of this cluster.
+    pub(crate) async fn call_node(
+        &self,
+        node: NodeId,
+        log_dir: LogDirId,
+        call: Call,
+    ) -> Result<Reply> {
+        Box::pin(self.relay(node, log_dir, &self.envelope(call))).await
+    }
+
+    async fn relay(&self, node: NodeId, log_dir: LogDirId, envelope: &Envelope) -> Result<Reply> {
         if node.0 == self.core.identity.node_id {
             return self.execute_at_owner(envelope.clone()).await;
         }
-        let (to, class) =
-            (Destination { node, log_dir: place.log_dir.0 }, envelope.call.classes().1);
+        let (to, class) = (Destination { node, log_dir: log_dir.0 }, envelope.call.classes().1);
         let address = || self.core.peers.address_of(node, to.log_dir);
         let body = proto::encode(envelope);
         let response = self.contacts.relays.call(&self.core.rt, to, class, address, body);
@@ -153,12 +165,18 @@ impl Regions {
     fn place_of(&self, call: &Call) -> Result<Option<Partition>> {
         let catalog = self.core.catalog.borrow();
         let (name, number) = match call {
-            Call::Identify | Call::Heartbeat { .. } | Call::HasTopic(_) | Call::Indexes(_) => {
+            Call::Identify
+            | Call::Heartbeat { .. }
+            | Call::FindTopic(_)
+            | Call::Indexes(_)
+            | Call::Round(..) => {
                 return Ok(None);
             }
             Call::Vote(_) => (META, 0),
-            Call::ReadOffsets { number, .. } => (OFFSETS, *number),
-            Call::ImportOffsets(group, _) => {
+            Call::Log(group, _) => {
+                catalog.partition_of(*group).map_or(("", 0), |(it, n)| (it.name.as_str(), n))
+            }
+            Call::ImportOffsets(group, _) | Call::ResetOffsets(group, _) => {
                 let count = catalog.topic(OFFSETS).map_or(1, |topic| topic.partitions.len());
                 (OFFSETS, partition_of(group, count as u32))
             }

@@ -3,19 +3,17 @@
 use crate::{
     Regions,
     messages::{Address, Page, PartitionCall, Pull, Reply, Result, unavailable},
-    source::is_visible,
+    state::State,
 };
 use bytes::Bytes;
-use millpond_log::ReadLimits;
+use millpond_batch::Header;
+use millpond_log::{Aborted, ReadLimits};
 use millpond_metadata::catalog::regions::RegionId;
 use millpond_node::Core;
-use millpond_partition::{
-    Partition,
-    regional::{FormerHome, Role, Takeover},
-};
-use millpond_router::concurrent::run_until_true;
-use millpond_runtime::{Offset, Rt, Term};
-use std::{cell::RefCell, collections::BTreeSet, ops::Range, rc::Rc, time::Duration};
+use millpond_partition::{Partition, regional::Role};
+use millpond_runtime::{Offset, Rt};
+use std::{ops::Range, rc::Rc, time::Duration};
+use tokio::sync::Notify;
 
 /// Bounds of the pause after a failure.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -26,18 +24,24 @@ const PROBLEM_AFTER: Duration = Duration::from_secs(5);
 const READ_BYTES: usize = 256 << 10;
 
 /// The leader of a replicated partition.
+#[derive(Clone)]
 pub(crate) struct Worker {
     pub(crate) core: Rc<Core>,
     pub(crate) regions: Regions,
     pub(crate) partition: Rc<Partition>,
     pub(crate) role: Rc<Role>,
-    pub(crate) term: Term,
+    pub(crate) state: Rc<State>,
 }
 
 impl Worker {
+    pub(crate) fn new(regions: &Regions, partition: Rc<Partition>, state: Rc<State>) -> Self {
+        let (core, role) = (Rc::clone(&regions.core), Rc::clone(&state.role));
+        Self { core, regions: regions.clone(), partition, role, state }
+    }
+
     pub(crate) fn is_current(&self) -> bool {
         self.partition.regional.has_role(&self.role)
-            && self.partition.serves().is_ok_and(|term| term == self.term)
+            && self.partition.serves().is_ok_and(|term| term == self.state.term)
     }
 
     /// Fails once the role or the term has ended. No await may separate this from an append or a
@@ -50,74 +54,36 @@ impl Worker {
         }
     }
 
+    /// Fails unless another region is at the same step of a move.
+    pub(crate) fn check_revision(&self, revision: u64) -> Result<()> {
+        let differs = || unavailable("the regions are at different steps of a move of the home");
+        (revision == self.role.revision).then_some(()).ok_or_else(differs)
+    }
+
+    /// Returns the address of the partition in any region.
+    pub(crate) fn address(&self) -> Address {
+        let Role { ref topic, stream, number, .. } = *self.role;
+        Address { topic: topic.clone(), stream, number }
+    }
+
     /// Repeats a step until it succeeds. A lasting failure is logged, and shown in the status.
     pub(crate) async fn persist<T>(&self, mut step: impl AsyncFnMut() -> Result<T>) -> T {
-        let (rt, Role { topic, number, .. }) = (&self.core.rt, &*self.role);
-        let (mut pause, mut since, mut problem) = (PAUSE_MIN, None, None);
+        let mut retries = Retries::default();
         loop {
-            let failure = match step().await {
+            match step().await {
                 Ok(value) => return value,
-                Err(failure) => failure.message,
-            };
-            let now = rt.mono();
-            let lasted = Duration::from_nanos(now - *since.get_or_insert(now));
-            if lasted >= PROBLEM_AFTER && problem.is_none() {
-                tracing::warn!(
-                    topic,
-                    partition = number,
-                    failure,
-                    "replication from another region is failing"
-                );
-                problem = Some(self.partition.regional.report_problem(failure));
+                Err(failure) => retries.pause(self, failure.message).await,
             }
-            rt.sleep(pause).await;
-            pause = PAUSE_MAX.min(2 * pause);
         }
     }
 
-    /// Reads a page of another region's log. The reply holds its memory. With `is_takeover`, the
-    /// page shows whether the region has further writes of earlier homes.
-    pub(crate) async fn pull(
-        &self,
-        source: RegionId,
-        from: Offset,
-        is_takeover: bool,
-    ) -> Result<(Page, Reply)> {
+    /// Reads a page of another region's log. The reply holds its memory.
+    pub(crate) async fn pull(&self, source: RegionId, pull: Pull) -> Result<(Page, Reply)> {
         self.check_current()?;
-        let Role { topic, stream, number, .. } = Role::clone(&self.role);
         let (revision, problem) = (self.role.revision, self.partition.regional.problem());
-        let pull = PartitionCall::Pull(Pull { revision, from, is_takeover, problem });
-        let reply = self.regions.call_region(source, Address { topic, stream, number }.call(pull));
-        let reply = reply.await?;
+        let call = self.address().call(PartitionCall::Pull(Pull { revision, problem, ..pull }));
+        let reply = self.regions.call_region(source, call).await?;
         Ok((reply.decode()?, reply))
-    }
-
-    /// The region that this one takes over from, if it is the new home.
-    pub(crate) fn former_home(&self) -> Option<FormerHome> {
-        self.role.former_home.filter(|_| self.role.writer == Some(self.role.me))
-    }
-
-    /// Catches up as the new home: on the former home or, if that is lost, on a majority of the
-    /// regions. `drain` returns once this log has all of one region's.
-    pub(crate) async fn take_over(&self, former: FormerHome, drain: impl AsyncFn(RegionId)) {
-        let drained = RefCell::new(BTreeSet::from([self.role.me]));
-        let is_complete = || drained.borrow().contains(&former.region);
-        let suffices = || {
-            is_complete()
-                || !former.is_awaited && drained.borrow().len() > self.role.peers_of_majority()
-        };
-        let drain_until_enough = async |source: &RegionId| {
-            drain(*source).await;
-            drained.borrow_mut().insert(*source);
-            suffices()
-        };
-        if !suffices() {
-            run_until_true(&self.core.rt, self.role.peers.iter().map(drain_until_enough)).await;
-        }
-        let end = self.persist(async || self.committed_end().await).await;
-        if self.is_current() && suffices() {
-            self.partition.regional.set_takeover(Takeover { end, is_complete: is_complete() });
-        }
     }
 
     /// Visits the batches with records in a committed part of the log, also those that a gap hides.
@@ -150,4 +116,48 @@ impl Worker {
         self.partition.wait_high_watermark(end).await?;
         self.check_current().map(|()| end)
     }
+
+    /// Waits until the high watermark advances.
+    pub(crate) async fn grown(&self) {
+        let grown = Rc::new(Notify::new());
+        self.partition.wait_on(&grown);
+        grown.notified().await;
+    }
+}
+
+/// The failures of one step so far.
+#[derive(Default)]
+struct Retries {
+    paused: Duration,
+    since: Option<u64>,
+    problem: Option<Rc<String>>,
+}
+
+impl Retries {
+    async fn pause(&mut self, worker: &Worker, failure: String) {
+        let (rt, Role { topic, number, .. }) = (&worker.core.rt, &*worker.role);
+        tracing::debug!(topic, partition = number, failure, "a step of the replication failed");
+        let lasted = Duration::from_nanos(rt.mono() - *self.since.get_or_insert(rt.mono()));
+        if lasted >= PROBLEM_AFTER && self.problem.as_deref() != Some(&failure) {
+            if self.problem.is_none() {
+                tracing::warn!(
+                    topic,
+                    partition = number,
+                    failure,
+                    "replication between regions is failing"
+                );
+            }
+            self.problem = Some(worker.partition.regional.report_problem(failure));
+        }
+        self.paused = (2 * self.paused).clamp(PAUSE_MIN, PAUSE_MAX);
+        rt.sleep(self.paused).await;
+    }
+}
+
+/// Whether a batch has records that a `read_committed` consumer receives.
+pub(crate) fn is_visible(batch: &Bytes, aborted: &[Aborted]) -> bool {
+    Header::parse(batch).is_ok_and(|header| {
+        let is_aborted = aborted.iter().any(|it| it.contains(&header));
+        header.count > 0 && !header.is_control() && !is_aborted
+    })
 }

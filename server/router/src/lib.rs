@@ -24,6 +24,7 @@ mod batch;
 mod calls;
 mod change_streams;
 mod collection;
+mod commit_gate;
 pub mod concurrent;
 mod cursors;
 mod deleted_topics;
@@ -53,6 +54,7 @@ mod writes;
 pub use address::ReadPreference;
 pub use batch::Batch;
 pub use collection::{PROJECTION_OPTION, declared_key_of, options_of, shard_key_of};
+pub use commit_gate::{Admission, CommitGate};
 pub use cursors::List;
 pub use documents::Documents;
 pub use error::{DocumentError, Result};
@@ -77,7 +79,7 @@ pub use target::{SYSTEM_PROFILE, SYSTEM_VIEWS, Target};
 pub use transaction::{Presence, Transaction, TransactionTable};
 pub use transactions::{
     Transactions,
-    events::{CARRIER as EVENT_CARRIER, Destination},
+    events::Destination,
     offsets::{LOCKS as OFFSET_LOCKS, OffsetOutcome, Source},
     start::{RecoveryToken, Step},
 };

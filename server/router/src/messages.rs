@@ -38,7 +38,9 @@ impl Call {
         match self {
             Self::Shard(_, request) => match request.operation {
                 Operation::Write(_) if bytes <= SMALL_WRITE_BYTES => CallClass::SmallWrite,
-                Operation::Write(_) | Operation::Adopt(_) => CallClass::LargeWrite,
+                Operation::Write(_) | Operation::Adopt(_) | Operation::Replay(_) => {
+                    CallClass::LargeWrite
+                }
                 Operation::Scan(_) | Operation::Stats(_) | Operation::Plan(_) => CallClass::Read,
                 Operation::StableOffset
                 | Operation::CheckUnexecuted { .. }

@@ -98,6 +98,8 @@ pub struct Router {
     pub(crate) lease_end: Cell<Nanos>,
     /// When the lease is next renewed in the background, if it is in use.
     pub(crate) lease_renewal: Cell<Nanos>,
+    /// Lets the region hold commits back.
+    pub commits: crate::commit_gate::CommitGate,
     /// The publishers that no commit is using. There are as many as commits ever ran at once.
     pub(crate) publishers: RefCell<Vec<Publisher>>,
     /// The overdue transactions of this core's shards that a task is looking after.
@@ -131,6 +133,7 @@ impl Router {
             spill_space: Budget::new(plan.queries.saturating_mul(SPILL_FACTOR)),
             links: Links::new(config.cluster_id, plan.calls / 4),
             serving: ServingPools::new(plan.calls / 4 * 3, plan.regions / 2),
+            commits: <_>::default(),
             lease_end: Cell::new(0),
             lease_renewal: Cell::new(0),
             publishers: RefCell::default(),

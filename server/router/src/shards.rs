@@ -213,7 +213,9 @@ impl Shards<'_> {
     ) -> Result<Option<(GroupId, Membership)>> {
         let Some(transaction) = &self.caller.transaction else { return Ok(None) };
         let is_write = match operation {
-            Operation::Write(_) | Operation::Transaction(_, Command::Join) => true,
+            Operation::Write(_)
+            | Operation::Replay(_)
+            | Operation::Transaction(_, Command::Join) => true,
             Operation::Scan(_) | Operation::Plan(_) => false,
             _ => return Ok(None),
         };

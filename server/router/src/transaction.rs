@@ -73,6 +73,8 @@ pub(crate) struct Effects {
     pub(crate) unconfirmed: Vec<GroupId>,
     /// Whether its commit returns only once all its changes are in the logs.
     pub(crate) awaits_changes: bool,
+    /// Whether it copies the changes of another region, or reverts some of this one.
+    pub(crate) is_replay: bool,
     /// The shard that takes its events if it has no participant.
     pub(crate) carrier: Option<GroupId>,
     /// Its events, by topic id and partition.
@@ -147,6 +149,8 @@ impl State {
 pub struct Transaction {
     pub(crate) id: TransactionId,
     pub(crate) began: CommitTime,
+    /// The tenure of the region's journal at its start.
+    pub(crate) tenure: u32,
     /// The time of its snapshot at the start, which outlives its effects.
     first_snapshot: CommitTime,
     state: Mutex<State>,
@@ -265,6 +269,17 @@ impl Transaction {
     /// Sets [`Effects::awaits_changes`].
     pub(crate) fn await_changes(&self) {
         self.state().effects.awaits_changes = true;
+    }
+
+    /// Marks it as a copy of another region's changes, which no other region waits for.
+    pub fn set_replay(&self) {
+        self.state().effects.is_replay = true;
+    }
+
+    /// Whether it has a carrier, or a participant that `accepts` returns true for.
+    pub(crate) fn has_shard(&self, accepts: impl Fn(GroupId) -> bool) -> bool {
+        let effects = &self.state().effects;
+        effects.carrier.is_some() || effects.participants.iter().copied().any(accepts)
     }
 
     /// Notes the shard that has joined to take its events.
@@ -401,6 +416,7 @@ impl TransactionTable {
         id: TransactionId,
         now: CommitTime,
         view: View,
+        tenure: u32,
     ) -> Result<Arc<Transaction>, Error> {
         let mut stripe = self.stripe(&id.session);
         let is_later = |old: &&Arc<Transaction>| old.id >= id;
@@ -425,7 +441,8 @@ impl TransactionTable {
             effects,
             witness: None,
         });
-        let new = Arc::new(Transaction { id, began: now, first_snapshot: view.time, state });
+        let new =
+            Arc::new(Transaction { id, began: now, tenure, first_snapshot: view.time, state });
         stripe.insert(id.session, Arc::clone(&new));
         Ok(new)
     }

@@ -98,6 +98,7 @@ calls! {
     LastExecuted: it => Operation::LastExecuted(it.0), Option<u32>: Response::Statement(it) => it;
     Freeze: it => Operation::Freeze(it.0), LogEnd: Response::LogEnd(it) => it;
     Adopt: it => Operation::Adopt(it.clone()), LogEnd: Response::LogEnd(it) => it;
+    crate::shipping::Replay: it => Operation::Replay(it.clone()), (): Response::Written(_) => ();
     ReadLog: it => Operation::ReadLog(*it), LogPage: Response::Log(it) => it;
     ReadTimes: it => Operation::ReadTimes(*it), Times: Response::Times(it) => it;
     ProbeKeys: it => Operation::ProbeKeys(it.clone().into()), KeyUses: Response::KeyUses(it) => it;

@@ -93,6 +93,8 @@ pub enum Operation {
     Freeze(u64),
     /// Adds copies to the target of a handover.
     Adopt(Adopt),
+    /// Gives documents the states that their home has given them.
+    Replay(crate::shipping::Replay),
     /// Reads stored batches.
     ReadLog(ReadLog),
     /// Lists the times of changes.

@@ -32,6 +32,11 @@ pub struct SessionId {
     pub user: [u8; 8],
 }
 
+impl SessionId {
+    /// The `user` of the sessions in which the server runs projections.
+    pub const PROJECTIONS: [u8; 8] = *b"\0project";
+}
+
 /// The identity of a transaction or of a retryable write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TransactionId {

@@ -23,7 +23,7 @@ use crate::{
     response::{
         Changed, Changes, Examined, Offer, Outcome, Planned, Response, Scanned, Totals, Written,
     },
-    shipping::Shipped,
+    shipping::{Replay, Shipped},
     transaction::{
         Command, Event, Events, GroupOffset, Joined, Manifest, Membership, Outputs, Publisher,
         SessionId, Status, TransactionId, View,
@@ -50,6 +50,7 @@ proto_enums! {
         24 => CheckUnexecuted { 1: retry_id, 2: first, 3: count },
         25 => LastExecuted(1: retry_id), 26 => Freeze(1: generation), 27 => Adopt(1: request),
         28 => ReadLog(1: request), 29 => ReadTimes(1: request), 30 => ProbeKeys(1: probe),
+        31 => Replay(1: request),
     }
     Statement { 1 => Insert(1: document), 2 => Modify(1: modify) }
     Step { 1 => Probe(1: ballot), 2 => Execute { 1: ballot, 2: rank_max } }
@@ -185,6 +186,7 @@ proto_structs! {
     Error { 1: maybe_applied, 2: kind }
     QueryError { 1: code, 2: message, 3: details }
     Shipped { 1: state, 2: deleted_id, 3: description, 4: origin, 5: source }
+    Replay { 1: stream, 2: changes }
     Versioned { 1: version, 2: document }
     Origin { 1: transaction, 2: statement, 3: is_first }
     Copied { 1: author, 2: time, 3: via }

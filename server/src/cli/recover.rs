@@ -126,6 +126,7 @@ fn config(data: PathBuf) -> NodeConfig {
         documents: millpond_node::config::DocumentConfig::default(),
         verify_every: None,
         region_delay: std::time::Duration::ZERO,
+        region_journal_bytes_max: None,
         release: millpond_metadata::catalog::Release::current(),
         connections_max: 1,
         mongo: Default::default(),

@@ -88,6 +88,7 @@ struct Client {
     cores: Rc<RunningCores>,
     ledger: Rc<RefCell<Ledger>>,
     partitions: i32,
+    servers: Vec<SocketAddr>,
 }
 
 fn topic() -> TopicName {
@@ -111,7 +112,7 @@ impl Client {
     }
 
     async fn call_any<Q: Request<Response: Debug>>(&self, request: &Q) -> Option<Q::Response> {
-        let servers = &self.history.servers;
+        let servers = &self.servers;
         self.call(servers[self.rt.rand() as usize % servers.len()], request).await
     }
 
@@ -310,14 +311,14 @@ impl Client {
         let (mut values, records) = (Vec::new(), fetched.records.clone().unwrap_or_default());
         let mut aborting = BTreeSet::new();
         for (header, batch) in millpond_batch::split(&records).map_while(Result::ok) {
-            *offset = header.base_offset as i64 + 1;
+            *offset = header.base_offset as i64 + i64::from(header.last_offset_delta) + 1;
             let begun = aborted.extract_if(.., |it| it.first_offset < *offset);
             aborting.extend(begun.map(|it| it.producer_id.0));
             if header.is_control() {
                 aborting.remove(&header.producer_id);
             } else if aborting.contains(&header.producer_id) {
                 self.history.mark("aborted batches skipped");
-            } else {
+            } else if header.count > 0 {
                 let batch = Bytes::copy_from_slice(batch);
                 let record = millpond_batch::records(&batch, DecompressLimits::default());
                 let key = record.unwrap().next().unwrap().unwrap().key.unwrap();
@@ -328,21 +329,61 @@ impl Client {
     }
 }
 
-/// Starts the producers and the consumers of a topic with so many partitions.
-pub(crate) fn start_clients(nodes: &Nodes, partitions: i32) -> Rc<RefCell<Ledger>> {
-    let ledger = Rc::<RefCell<Ledger>>::default();
-    let client = || {
-        let (history, ledger) = (Rc::clone(&nodes.history), Rc::clone(&ledger));
-        let cores = Rc::clone(&nodes.cores);
-        move |rt| Client { rt, history, cores, ledger, partitions }
-    };
-    for (id, client) in IDS.into_iter().chain(IDS).map(|id| (id, client())) {
+/// Returns the function that creates a client of these servers.
+fn client(
+    nodes: &Nodes,
+    ledger: &Rc<RefCell<Ledger>>,
+    partitions: i32,
+    servers: &[SocketAddr],
+) -> impl FnOnce(Runtime) -> Client + use<> {
+    let (history, ledger) = (Rc::clone(&nodes.history), Rc::clone(ledger));
+    let (cores, servers) = (Rc::clone(&nodes.cores), servers.to_vec());
+    move |rt| Client { rt, history, cores, ledger, partitions, servers }
+}
+
+/// Starts one producer for each id.
+pub(crate) fn start_producers(
+    nodes: &Nodes,
+    ledger: &Rc<RefCell<Ledger>>,
+    partitions: i32,
+    servers: &[SocketAddr],
+) {
+    for id in IDS {
+        let client = client(nodes, ledger, partitions, servers);
         nodes.sim.node(CLIENTS).start(CoreId(0), move |rt| client(rt).produce(id));
     }
-    for (partition, client) in (0..partitions).map(|partition| (partition, client())) {
+}
+
+/// Starts the producers and the consumers of a topic with so many partitions.
+pub(crate) fn start_clients(nodes: &Nodes, partitions: i32) -> Rc<RefCell<Ledger>> {
+    let (ledger, servers) = (Rc::default(), &nodes.history.servers);
+    (0..2).for_each(|_| start_producers(nodes, &ledger, partitions, servers));
+    for partition in 0..partitions {
+        let client = client(nodes, &ledger, partitions, servers);
         nodes.sim.node(CLIENTS).start(CoreId(0), move |rt| client(rt).consume(partition));
     }
     ledger
+}
+
+/// Returns the committed values of each partition, once none has an open transaction.
+pub(crate) fn read_all(nodes: &Nodes, partitions: i32, servers: &[SocketAddr]) -> Vec<Vec<u64>> {
+    let read = async |client: Client, partition| {
+        let (mut values, mut offset) = (Vec::new(), 0);
+        loop {
+            let (from, fetched) = (offset, client.fetch(partition, offset).await?);
+            values.extend(client.committed_values(&fetched, &mut offset));
+            if offset == from {
+                return (offset == fetched.high_watermark).then_some(values);
+            }
+        }
+    };
+    let of_partition = |partition| {
+        nodes.until("no transaction is open", || {
+            let client = client(nodes, &Rc::default(), partitions, servers);
+            nodes.sim.block_on(CLIENTS, move |rt| read(client(rt), partition)).unwrap()
+        })
+    };
+    (0..partitions).map(of_partition).collect()
 }
 
 fn run(seed: u64) -> Outcome {

@@ -210,6 +210,7 @@ impl Nodes {
             documents: millpond_node::config::DocumentConfig::default(),
             verify_every: Some(Duration::from_secs(5)),
             region_delay: self.region_delay,
+            region_journal_bytes_max: None,
             release: millpond_metadata::catalog::Release::current(),
             connections_max: 1_000,
             mongo: Default::default(),

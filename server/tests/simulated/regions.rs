@@ -18,8 +18,10 @@
 //! - [`records`], [`transactions`], [`documents`]: the clients
 //! - [`check`]: the final invariants
 //! - [`scenarios`]: recovery point, recovery time and latency
+//! - [`bank`]: transactions in failovers, with runs of its own
 //! - [`losses`]: particular ways to lose, repeat or hide data
 
+mod bank;
 mod check;
 mod documents;
 mod losses;
@@ -62,6 +64,7 @@ const REQUIRED_MARKS: &[&str] = &[
     "transactions of producers",
     "unreplicated changes",
     "unreplicated records",
+    "unreplicated transactions",
 ];
 const COMMON_MARKS: usize = 11;
 

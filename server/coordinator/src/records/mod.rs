@@ -78,6 +78,12 @@ pub(crate) struct Value {
     /// Expiry time, if the client specified a retention (OffsetCommit v2 to v4).
     #[prost(int64, optional, tag = "8")]
     pub(crate) expires_ms: Option<i64>,
+    /// Set if a transaction has committed it: the id of its producer, or 0 for one on documents.
+    #[prost(uint64, optional, tag = "9")]
+    pub(crate) producer_id: Option<u64>,
+    /// Whether it was committed in another region.
+    #[prost(bool, tag = "10")]
+    pub(crate) is_imported: bool,
 }
 
 /// Whether a group has members.

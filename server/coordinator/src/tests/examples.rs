@@ -60,15 +60,20 @@ fn code(refused: Result<impl Sized, Refused>) -> Code {
 fn commit_that_follows_an_unapplied_import_ranks_after_it() {
     let mut c = with(&[("t", 1)]);
     let position = |offset| Position { topic: "t".into(), offset, ..Position::default() };
-    let foreign =
-        |committed_ms| CommittedOffset { group: "g".into(), position: position(9), committed_ms };
+    let foreign = |committed_ms| CommittedOffset {
+        group: "g".into(),
+        position: position(9),
+        committed_ms,
+        producer_id: None,
+        is_imported: true,
+    };
     let imported = c.import(&foreign(500)).expect("the group has no members");
-    assert!(c.import(&foreign(400)).is_none(), "it would replace the later one");
+    assert!(c.import(&foreign(400)).is_err(), "it would replace the later one");
     let local = c.commit(100, &commit("", 0, vec![position(3)])).expect("accepted");
     let record = &local.records[0];
     let (written, _) = CommittedOffset::read(&record.key, record.value.as_deref()).expect("valid");
     assert_eq!(written.committed_ms, 501);
-    apply(&mut c, &imported.records);
+    apply(&mut c, imported.as_slice());
     apply(&mut c, &local.records);
     assert!(c.importing.is_empty());
 }

@@ -212,6 +212,28 @@ impl Coordinator {
         self.transactions.values().any(is_early)
     }
 
+    /// Returns the ids of the topics of the transactions whose commits still lack markers.
+    pub fn committing_topics(&self) -> impl Iterator<Item = u64> {
+        let committing = self.transactions.values().filter(|txn| txn.state == State::PrepareCommit);
+        committing.flat_map(|txn| txn.partitions.values().copied())
+    }
+
+    /// Fences these producers, and aborts their open transactions. Returns the ids of those that
+    /// await completion. A commit that is under way is left alone.
+    pub fn fence_producers(&mut self, now: Times, producer_ids: &[u64]) -> Vec<String> {
+        let is_named = |it: &Transaction| {
+            [it.producer.0, it.marker_producer.0].iter().any(|id| producer_ids.contains(id))
+        };
+        let named = self.transactions.iter_mut().filter(|(_, txn)| is_named(txn));
+        let mut ids = Vec::from_iter(named.map(|(id, txn)| {
+            txn.fence();
+            id.clone()
+        }));
+        ids.iter().for_each(|id| self.note_transaction(id, now, true));
+        ids.retain(|id| self.ending(id).is_some());
+        ids
+    }
+
     /// Returns the markers to write if the transaction is decided but not yet complete.
     #[must_use]
     pub fn ending(&self, id: &str) -> Option<Ending> {
@@ -351,7 +373,8 @@ impl Coordinator {
                 continue;
             }
             if commit {
-                let mut value = pending.value.clone();
+                let mut value =
+                    records::Value { producer_id: Some(producer_id), ..pending.value.clone() };
                 if commit_ms > 0 && value.committed_ms > 0 {
                     value.committed_ms = commit_ms;
                 }

@@ -316,6 +316,15 @@ impl Transaction {
         }
     }
 
+    /// Makes each further request of the producer fail, also the retry of its last commit.
+    pub(super) fn fence(&mut self) {
+        if self.state == State::CompleteCommit {
+            self.producer.1 = self.producer.1.saturating_add(1);
+            (self.state, self.previous) = (State::CompleteAbort, None);
+        }
+        self.abort();
+    }
+
     /// Completes the transaction after all its markers have been written.
     pub(super) fn complete(&mut self) {
         self.state = match self.state {

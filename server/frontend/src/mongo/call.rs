@@ -18,8 +18,8 @@ use millpond_query::{Code, Error};
 use millpond_regions::REGION_PROGRESS;
 use millpond_resources::MemoryPermit;
 use millpond_router::{
-    Batch, Caller, CursorOptions, DocumentError, Documents, EVENT_CARRIER, List, OFFSET_LOCKS,
-    Query, ReadPreference, SYSTEM_PROFILE,
+    Batch, Caller, CursorOptions, DocumentError, Documents, List, OFFSET_LOCKS, Query,
+    ReadPreference, SYSTEM_PROFILE,
 };
 use millpond_runtime::{Nanos, Rt, Runtime};
 use millpond_shard::CommitTime;
@@ -415,8 +415,9 @@ pub(super) fn check_writable(namespace: &Namespace) -> Result<()> {
 
 /// Fails for the collections on which processing records exactly once depends.
 pub(super) fn check_not_internal(namespace: &Namespace) -> Result<()> {
-    let is_internal = [PROJECTION_PROGRESS, OFFSET_LOCKS, EVENT_CARRIER, REGION_PROGRESS]
-        .contains(&namespace.as_str());
+    let is_internal =
+        [PROJECTION_PROGRESS, OFFSET_LOCKS, millpond_metadata::catalog::OUTBOX, REGION_PROGRESS]
+            .contains(&namespace.as_str());
     ensure!(!is_internal, Code::ILLEGAL_OPERATION, "only the server can change {namespace}");
     Ok(())
 }

@@ -52,13 +52,18 @@ pub(super) async fn status(call: &Call<'_>) -> Result {
     let status = Regions::of(&call.frontend.core).status().await?;
     let map = &status.map;
     let regions = map.regions.iter().map(|(id, region)| describe_region(&status, *id, region));
-    let topics = map.streams.iter().map(|(name, stream)| describe_topic(&status, name, stream));
+    let topics = map.topics().map(|(name, stream)| describe_topic(&status, name, stream));
+    let patterns = map.rules.iter().map(|(pattern, rule)| {
+        doc! {"pattern": pattern, "mode": rule.mode.to_string(), "home": map.name_of(rule.home)}
+    });
     let reply = doc! {
         "region": status.me.map(|me| map.name_of(me)),
         "version": map.version as i64,
         "hasLease": status.has_lease,
         "regions": Array::from_iter(regions),
         "topics": Array::from_iter(topics),
+        "patterns": Array::from_iter(patterns),
+        "leftOut": Array::from_iter(&status.left_out),
     };
     Ok(reply.into())
 }
@@ -93,7 +98,9 @@ fn describe_topic(status: &RegionStatus, name: &str, stream: &Stream) -> Documen
         "lanes": Array::from_iter(stream.lanes.iter().map(|id| map.name_of(*id))),
         "home": map.name_of(stream.home),
         "movingFrom": stream.moving_from.map(|id| map.name_of(id)),
-        "seeded": stream.is_seeded,
+        "partOf": stream.follows.as_deref(),
+        "seeded": map.is_seeded(stream),
+        "copying": Array::from_iter(stream.lacking.keys().map(|id| map.name_of(*id))),
         "problem": problem,
         "lag": Array::from_iter(lag),
     }

@@ -29,7 +29,12 @@ pub(super) async fn within(
     let mut reply = handled?;
     step.note_connection(&call.conn.presence);
     let token = if inner.has_write_errors.get() { None } else { step.succeed() };
-    reply.fields.append("recoveryToken", encode_token(token.map(|it| (it.shard.0, it.began))));
+    let token = token.map(|it| transaction::Token {
+        shard: it.shard.0,
+        began: it.began,
+        region: it.region,
+    });
+    reply.fields.append("recoveryToken", encode_token(token));
     Ok(reply)
 }
 
@@ -54,7 +59,11 @@ fn id_of(call: &Call<'_>) -> Result<TransactionId> {
 
 fn token_of(call: &Call<'_>) -> Result<Option<RecoveryToken>> {
     let token = transaction::ending(call.request)?;
-    Ok(token.map(|(shard, began)| RecoveryToken { shard: GroupId(shard), began }))
+    Ok(token.map(|it| RecoveryToken {
+        shard: GroupId(it.shard),
+        began: it.began,
+        region: it.region,
+    }))
 }
 
 /// Adds inserted documents to the transaction, as events for a topic.

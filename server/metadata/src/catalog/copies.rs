@@ -6,15 +6,27 @@ use super::{
     cluster::NewReplicas,
     collections::check_limit,
     names, records,
-    regions::{CollectionDefinition, Definition, Gaps, LOCAL_SETTING, Regions, Stream, Vote},
+    regions::{
+        CollectionDefinition, Definition, Gaps, LOCAL_SETTING, Regions, Stream, Vote, journal_owner,
+    },
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 impl Catalog {
     /// Plans the response of the cluster with this id to a vote.
     pub fn plan_vote(&self, cluster: u64, vote: &Vote) -> Plan {
         let mut next = self.regions.after(cluster, vote);
         next.former_gaps = self.former_gaps(&next);
+        next.doomed = self.doomed(&next);
+        let first_id = |pattern: &String| {
+            let known = self.regions.first_ids.get(pattern);
+            (pattern.clone(), known.copied().unwrap_or(self.ids.topic))
+        };
+        next.first_ids =
+            next.map.rules.keys().filter(|_| next.me().is_some()).map(first_id).collect();
         let record = (next != *self.regions).then(|| records::regions(&next));
         Plan { records: record.into_iter().collect(), topic: None }
     }
@@ -29,6 +41,24 @@ impl Catalog {
         let earlier = self.regions.former_gaps.keys().filter_map(|id| self.topic_by_id(*id));
         let gaps = |topic: &Topic| Some((topic.topic_id, self.all_gaps_of(topic)?.clone()));
         ended.chain(earlier).filter_map(gaps).filter(|(_, gaps)| !gaps.is_empty()).collect()
+    }
+
+    /// Returns the ids of the topics that must be deleted under the `next` map.
+    fn doomed(&self, next: &Regions) -> BTreeSet<u64> {
+        let is_doomed = |topic: &&Topic| match self.stream_of(topic) {
+            Some(stream) => next.map.deleted.contains_key(&stream.id),
+            None => {
+                let is_foreign = |it: &Stream| {
+                    (Some(it.origin), it.origin_topic_id) != (next.me(), topic.topic_id)
+                };
+                let is_taken = next.map.streams.get(&topic.name).is_some_and(is_foreign);
+                is_taken && self.awaited_rule(topic).is_some()
+            }
+        };
+        let named = self.regions.map.streams.keys().chain(next.map.streams.keys());
+        let earlier = self.regions.doomed.iter().filter_map(|id| self.topic_by_id(*id));
+        let all = named.filter_map(|name| self.topic(name)).filter(is_doomed).chain(earlier);
+        all.filter(|topic| !topic.is_dropped()).map(|topic| topic.topic_id).collect()
     }
 
     /// Whether a topic is replicated, and this region has yet to create its copy.
@@ -60,7 +90,7 @@ impl Catalog {
             self.check_count(name, partitions, partitions as usize)?;
             let has_chosen_replication = replication != 0;
             let replication = self.check_replication(name, replication)?;
-            let empty = Topic::new(name, false, TopicSettings::default());
+            let empty = Topic::new(name, journal_owner(name).is_some(), TopicSettings::default());
             let attempt = stream.copy_token(me);
             let topic = Topic { attempt, has_chosen_replication, ..defined(empty, stream)? };
             let replicas = NewReplicas::Chosen { partitions, replication };
@@ -103,9 +133,6 @@ impl Catalog {
                 None => "it cannot be deleted, renamed or replaced".to_owned(),
                 Some(new) if new.partitions.len() != old.partitions.len() => {
                     "the number of its partitions is fixed".to_owned()
-                }
-                Some(new) if !stream.mode.suits(new) => {
-                    format!("it cannot be compacted in {} mode", stream.mode)
                 }
                 Some(new)
                     if self.regions.me() != Some(stream.home)

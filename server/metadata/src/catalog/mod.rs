@@ -103,6 +103,12 @@ pub const STAGING: &str = "__staging";
 pub const DROPPED: &str = "__dropped";
 /// The collection of all conflicts. Every region writes to it.
 pub const CONFLICTS: &str = "config.conflicts";
+/// The collection with the progress of all projections.
+pub const PROJECTIONS: &str = "config.projections";
+/// The collection whose shard prepares the transactions that change no document. It stays empty.
+pub const OUTBOX: &str = "config.outbox";
+/// The local logs that take part in the transactions of a region's homes.
+pub const COMPANION_LOGS: [&str; 3] = [OFFSETS, PROJECTIONS, OUTBOX];
 /// The Raft group of `__meta`, in [`LogDirId`] 0.
 pub const META_GROUP: GroupId = GroupId(1);
 /// Default partition count of a topic.

@@ -5,24 +5,30 @@
 //! its catalog, so it is as durable and as available as the region. Decision 0039 gives the reasons.
 //!
 //! - `map`: the regions, and the topics that they replicate
-//! - `edit`: the changes of the map
+//! - `edit`: the changes of the map; `moves` has those that move a home
 
 mod edit;
 mod map;
+mod moves;
 #[cfg(test)]
 mod tests;
 
-pub use edit::{Edit, Refusal};
+pub use edit::Edit;
 pub use map::{
-    CollectionDefinition, Definition, GAP_OFFSETS_MIN, Gaps, Mode, REGIONS_MAX, Region, RegionId,
-    RegionMap, Stream,
+    CollectionDefinition, Definition, GAP_OFFSETS_MIN, Gaps, Journal, Lack, Mode, Opening,
+    REGIONS_MAX, Refusal, Region, RegionId, RegionMap, Rule, Stream, journal_name, journal_owner,
+    matches,
 };
+pub use moves::Takeover;
 
 pub(super) use map::LOCAL_SETTING;
 
 use super::{Catalog, Topic};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 /// Identifies and ranks one attempt to change the map.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -47,6 +53,13 @@ pub struct Regions {
     /// The gaps of this cluster's topics that are no longer replicated, by the ids of the topics.
     #[serde(default)]
     pub(super) former_gaps: BTreeMap<u64, Gaps>,
+    /// For each pattern: the id of the first topic that was created after this cluster knew it.
+    #[serde(default)]
+    pub(super) first_ids: BTreeMap<String, u64>,
+    /// The ids of the topics that this cluster has yet to delete: the copies of deleted streams,
+    /// and new topics whose names another region has taken first.
+    #[serde(default)]
+    pub doomed: BTreeSet<u64>,
 }
 
 /// A message of Paxos. Each has the sender's decided map, which the receiver learns first.
@@ -140,5 +153,38 @@ impl Catalog {
         let (stream, me) = (self.regions.map.streams.get(&topic.name)?, self.regions.me()?);
         let is_original = (stream.origin, stream.origin_topic_id) == (me, topic.topic_id);
         (is_original || topic.was_created_by(stream.copy_token(me))).then_some(stream)
+    }
+
+    /// Returns the pattern and the rule of a topic that was created under them, and is not in the
+    /// map yet. It takes no writes until it is.
+    #[must_use]
+    pub fn awaited_rule(&self, topic: &Topic) -> Option<(&String, &Rule)> {
+        let (pattern, rule) = self.regions.map.rule_for(&topic.name)?;
+        let is_new = self.regions.first_ids.get(pattern).is_some_and(|id| topic.topic_id >= *id)
+            && topic.renamed.is_none()
+            && topic.restored_by == 0;
+        (is_new && self.stream_of(topic).is_none()).then_some((pattern, rule))
+    }
+
+    /// Returns the mode of a topic that has a home, or is about to get one.
+    #[must_use]
+    pub fn home_mode_of(&self, topic: &Topic) -> Option<Mode> {
+        let awaited = || self.awaited_rule(topic).map(|(_, rule)| rule.mode);
+        let mode = self.stream_of(topic).map(|stream| stream.mode).or_else(awaited);
+        mode.filter(|mode| *mode != Mode::Active)
+    }
+
+    /// Returns the [`Journal::tenure`] of this region; 0 if the cluster is none.
+    #[must_use]
+    pub fn tenure(&self) -> u32 {
+        self.regions.me().map_or(0, |me| self.regions.map.tenure(me))
+    }
+
+    /// Whether the repeated commit of an unknown transaction must wait for a majority of the
+    /// regions: it may be in quorum mode, or among the writes that a failover has left behind.
+    #[must_use]
+    pub fn doubts_commits(&self) -> bool {
+        let (map, Some(me)) = (&self.regions.map, self.regions.me()) else { return false };
+        map.must_revert(me) || map.topics().any(|(_, stream)| stream.mode == Mode::Quorum)
     }
 }

@@ -31,6 +31,8 @@ impl ClusterVersion {
     pub const GEOSPATIAL: Self = Self(3);
     /// Topics take imports, users have SCRAM-SHA-1 and further roles, and text indexes can be unique.
     pub const MIGRATIONS: Self = Self(3);
+    /// Regions send their writes in journals.
+    pub const REGION_JOURNALS: Self = Self(3);
 }
 
 impl fmt::Display for ClusterVersion {

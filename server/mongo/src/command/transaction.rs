@@ -19,20 +19,43 @@ pub const TOPICS_DATABASE: &str = "_topics";
 /// Returns the `recoveryToken` for a shard's group and the start of a transaction. One that has
 /// written nothing has a token too, which is not empty because drivers would not return that.
 #[must_use]
-pub fn encode_token(token: Option<(u64, CommitTime)>) -> Document {
-    let fields = |(shard, began)| doc! {"shard": shard as i64, "began": Timestamp::from(began)};
+pub fn encode_token(token: Option<Token>) -> Document {
+    let fields = |Token { shard, began, region }| {
+        let mut fields = millpond_bson::DocumentBuilder::new();
+        fields.append("shard", shard as i64);
+        fields.append("began", Timestamp::from(began));
+        if let Some((region, tenure)) = region {
+            fields.append("region", i32::from(region));
+            fields.append("tenure", i64::from(tenure));
+        }
+        fields.finish()
+    };
     token.map_or_else(|| doc! {"readOnly": true}, fields)
 }
 
 /// Parses a commit or an abort, and returns what [`encode_token`] has put into its token.
-pub fn ending(request: &Request) -> Result<Option<(u64, CommitTime)>> {
+pub fn ending(request: &Request) -> Result<Option<Token>> {
     read_fields!(request.arguments(), { "recoveryToken" => token: Option<DocumentRef<'_>> });
     read_fields!(Fields::new("recoveryToken", token.unwrap_or_default()), {
         "shard" => shard: Option<u64>,
         "began" => began: Option<Timestamp>,
+        "region" => region: Option<u64>,
+        "tenure" => tenure: Option<u64>,
         "readOnly" => _: Option<bool>,
     });
-    Ok(shard.zip(began.map(Into::into)))
+    let region = region.map(|region| (region as u8, tenure.unwrap_or(0) as u32));
+    Ok(shard.zip(began).map(|(shard, began)| Token { shard, began: began.into(), region }))
+}
+
+/// The contents of a `recoveryToken`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Token {
+    /// The group of a shard that takes part in the transaction.
+    pub shard: u64,
+    /// The start of the transaction.
+    pub began: CommitTime,
+    /// The number of its region, and the tenure of that region's journal.
+    pub region: Option<(u8, u32)>,
 }
 
 /// Whether a commit has a token, whatever [`ending`] finds in it.

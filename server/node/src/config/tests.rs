@@ -22,6 +22,7 @@ fn config(memory_bytes: usize) -> NodeConfig {
         documents: DocumentConfig::default(),
         verify_every: None,
         region_delay: std::time::Duration::ZERO,
+        region_journal_bytes_max: None,
         release: millpond_metadata::catalog::Release::current(),
         connections_max: 100_000,
         mongo: Default::default(),

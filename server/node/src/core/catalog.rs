@@ -46,6 +46,16 @@ impl LocalCatalog {
         plain.is_some_and(|topic| catalog.stream_of(topic).is_some())
     }
 
+    /// Returns the id of the plain topic that a request deletes, if that is replicated.
+    pub(crate) fn replicated_id(
+        &self,
+        request: &millpond_wire::messages::DeleteTopic,
+    ) -> Option<u64> {
+        let topic_id = self.borrow().topic(&request.name)?.topic_id;
+        let is_meant = request.topic_id.is_none_or(|expected| expected == topic_id);
+        (is_meant && self.is_replicated(topic_id)).then_some(topic_id)
+    }
+
     /// A number that increases whenever this copy changes.
     pub fn version(&self) -> u64 {
         self.version.get()

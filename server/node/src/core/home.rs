@@ -12,6 +12,7 @@ use millpond_resources::MemoryPermit;
 use millpond_runtime::LocalBoxFuture;
 use millpond_shard::{Error, Request, Response, ShardId};
 use millpond_telemetry::metrics::RegionSnapshot;
+use millpond_wire::messages::Failure;
 use std::{any::Any, rc::Rc};
 
 /// A validated batch for a partition that another node leads, in this region or in another.
@@ -44,6 +45,18 @@ pub trait Home: Any {
     /// Whether this region may accept writes as a home.
     fn has_lease(&self, core: &Core) -> bool;
 
+    /// Waits until a majority of the regions has all that this region has committed as a home.
+    /// Fails unless its journal still has this tenure.
+    fn await_majority(&self, tenure: u32) -> LocalBoxFuture<'static, Result<(), Failure>>;
+
+    /// Ends the replication of a topic and deletes its copies, if a client may delete it. The
+    /// caller deletes that of this region. Returns whether it has done so.
+    fn delete(
+        &self,
+        core: &Rc<Core>,
+        topic_id: u64,
+    ) -> LocalBoxFuture<'static, Result<bool, Failure>>;
+
     /// Whether another region takes the writes to a shard.
     fn is_foreign(&self, core: &Core, shard: ShardId) -> bool;
 
@@ -62,7 +75,7 @@ pub trait Home: Any {
         append: RegionalAppend,
     ) -> LocalBoxFuture<'static, Result<Produced, NodeError>>;
 
-    /// Appends the events of a transaction in the home of their topic; `None` if it has no home.
+    /// Appends the events of a transaction in the home of their topic; `None` if that is this region.
     fn publish(
         &self,
         core: &Rc<Core>,

@@ -84,10 +84,13 @@ impl PartitionTable {
         self.routes.borrow().keys().cloned().collect()
     }
 
-    /// Names of the topics whose routes lead to other regions.
+    /// Names of the topics whose routes lead to other regions, or wait for the region map.
     pub(crate) fn replicated_topics(&self) -> Vec<String> {
         let routes = self.routes.borrow();
-        routes.iter().filter(|(_, it)| it.stream.is_some()).map(|(name, _)| name.clone()).collect()
+        let is_held =
+            |it: &PartitionRoute| it.here.as_ref().is_some_and(|it| it.regional.is_held());
+        let is_regional = |it: &Route| it.stream.is_some() || it.partitions.iter().any(is_held);
+        routes.iter().filter(|(_, it)| is_regional(it)).map(|(name, _)| name.clone()).collect()
     }
 
     /// Number of owned partitions.
@@ -182,7 +185,7 @@ impl PartitionTable {
                     .demand
                     .set_ordered(shard.is_some_and(|it| it.is_partition() && it.seal.is_some()));
                 partition.regional.refresh(catalog, topic, number);
-                log.keep_tombstones(p.group, partition.regional.unreceived());
+                log.restrain(p.group, partition.regional.restraint());
                 Rc::clone(partition)
             });
             let lacks_replicas = topic.settings.insync_min > p.replication();

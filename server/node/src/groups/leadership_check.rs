@@ -37,6 +37,8 @@ macro_rules! from_memory {
 }
 
 from_memory!((), Done, GroupHeartbeatReply, Joined, Synced, ConsumerHeartbeatResponse => |_| false);
+// An import confirms the leadership itself.
+from_memory!(bool => |_| false);
 // Accepted offsets were written; rejections come from memory.
 from_memory!(CommitOffsetsReply => |reply| !reply.failures.is_empty());
 // Deleting an unknown offset writes nothing and reports success.

@@ -79,11 +79,18 @@ impl Core {
         commit: bool,
         begins_epoch: bool,
     ) -> TxnResult<ProducerIdAndEpoch> {
-        let name = id.clone();
-        self.decide(id, move |c, now, fresh| {
+        let (name, tenure) = (id.clone(), self.catalog.borrow().tenure());
+        let reach = if commit { self.reach_of(&id).await? } else { <_>::default() };
+        let admission = self.router.commits.admit(&self.rt, reach.has_home).await;
+        let decided = self.decide(id, move |c, now, fresh| {
             c.end_transaction(now, &name, producer, commit, begins_epoch, fresh)
-        })
-        .await
+        });
+        let decided = decided.await?;
+        drop(admission);
+        if decided.is_ok() && reach.needs_majority {
+            self.home.await_majority(tenure).await?;
+        }
+        Ok(decided)
     }
 
     /// Runs a coordinator operation until it completes, allocating a new producer id or waiting for
@@ -105,6 +112,7 @@ impl Core {
                 await_capacity(&core.rt, &here.log, CAPACITY_WAIT).await;
                 let decided = operation(&mut handle.coordinator.borrow_mut(), core.times(), fresh);
                 handle.coordinator.borrow_mut().date_commit(&name, core.cluster_time().ms());
+                core.note_decision(&handle, &here, &name);
                 handle.persist_changes(&here).await?;
                 if decided == Ok(Step::Wait) {
                     core.await_end(partition, &handle, &here, &name, until).await?;
@@ -327,7 +335,12 @@ impl Core {
     }
 
     /// Spawns a task that completes a transaction on all participants, unless one is running.
-    fn spawn_completion(self: &Rc<Self>, partition: u32, handle: &CoordinatorRef, id: &str) {
+    pub(super) fn spawn_completion(
+        self: &Rc<Self>,
+        partition: u32,
+        handle: &CoordinatorRef,
+        id: &str,
+    ) {
         if !handle.begin_completion(id) {
             return;
         }

@@ -141,7 +141,7 @@ impl Core {
         header: &mut Header,
     ) -> Result<(), NodeError> {
         let role = partition.regional.role();
-        if role.is_none() && !partition.regional.has_gaps() {
+        if role.is_none() && !partition.regional.has_gaps() && !partition.regional.is_held() {
             return Ok(());
         }
         let (term, mode) = (partition.serves()?, role.as_ref().map(|role| role.mode));
@@ -151,9 +151,10 @@ impl Core {
             let advice = "copy its records to a new topic";
             return Err(NodeError::BatchRejected { reason: reason.into(), advice });
         }
-        if header.is_transactional() && role.is_some_and(|role| !role.takes_transactions()) {
+        let is_heir = role.as_ref().is_some_and(|it| it.mode != Mode::Active && it.home == it.me);
+        if header.is_transactional() && role.is_some() && !is_heir {
             // The error is final, so the client aborts. A move waits for open transactions.
-            let reason = "a replicated topic takes transactions only in home mode, in its home";
+            let reason = "a replicated topic takes transactions only in its home";
             let advice = "abort the transaction, and see `millpond region status`";
             return Err(NodeError::BatchRejected { reason: reason.into(), advice });
         }

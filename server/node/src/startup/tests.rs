@@ -46,6 +46,7 @@ pub(crate) fn config() -> NodeConfig {
         documents: crate::config::DocumentConfig::default(),
         verify_every: None,
         region_delay: std::time::Duration::ZERO,
+        region_journal_bytes_max: None,
         release: millpond_metadata::catalog::Release::current(),
         connections_max: 10,
         mongo: Default::default(),
@@ -113,6 +114,21 @@ impl Home for NoRegions {
 
     fn has_lease(&self, _: &Core) -> bool {
         true
+    }
+
+    fn await_majority(
+        &self,
+        _: u32,
+    ) -> LocalBoxFuture<'static, Result<(), millpond_wire::messages::Failure>> {
+        unreachable!("no topic is replicated")
+    }
+
+    fn delete(
+        &self,
+        _: &Rc<Core>,
+        _: u64,
+    ) -> LocalBoxFuture<'static, Result<bool, millpond_wire::messages::Failure>> {
+        Box::pin(async { Ok(false) })
     }
 
     fn is_foreign(&self, _: &Core, _: ShardId) -> bool {

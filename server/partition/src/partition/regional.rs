@@ -3,28 +3,26 @@
 //! Its [`Role`] follows from the region map. All other state here belongs to one role, and is reset
 //! when that changes.
 
-use crate::error::NodeError;
 use millpond_batch::Header;
 use millpond_bson::Document;
+use millpond_log::Restraint;
 use millpond_metadata::catalog::{
-    Catalog, Topic,
-    regions::{GAP_OFFSETS_MIN, Mode, RegionId},
+    COMPANION_LOGS, Catalog, Topic,
+    regions::{GAP_OFFSETS_MIN, Lack, Mode, RegionId, journal_owner},
 };
-use millpond_runtime::{Nanos, Offset, Runtime, Term, rt::timeout};
+use millpond_runtime::{Nanos, Offset, Term};
 use millpond_shard::version::Policy;
-use millpond_wire::messages::{Code, Failure};
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     ops::Range,
     rc::{Rc, Weak},
     sync::Arc,
-    time::Duration,
 };
 use tokio::sync::Notify;
 
-/// How long a write in quorum mode waits for the other regions.
-const MAJORITY_WAIT: Duration = Duration::from_secs(10);
+/// The end of the name of a projection's quarantine topic, after that of its version.
+pub const QUARANTINE_SUFFIX: &str = ".quarantine";
 /// How long the problem that another region has reported is shown. Each of its pulls repeats it.
 const FOREIGN_PROBLEM_NS: Nanos = 5_000_000_000;
 
@@ -51,36 +49,26 @@ pub struct Role {
     pub home: RegionId,
     /// Increases with each change of the home.
     pub epoch: u32,
-    /// For a collection: the epoch that its last failover has begun, or 0.
-    pub failover_epoch: u32,
+    /// The tenure of this region's journal, in which the writes to the partition travel.
+    pub tenure: u32,
     /// The step of a move. Only regions at the same one exchange records.
     pub revision: u64,
-    /// Set while the home moves.
-    pub former_home: Option<FormerHome>,
+    /// While the home moves: the last region that accepted writes.
+    pub former_home: Option<RegionId>,
+    /// Whether a failover has taken the partition from this region, which has yet to revert it.
+    pub is_voided: bool,
+    /// Set while this region copies the history.
+    pub lack: Option<Lack>,
     /// The offsets that failovers have skipped. Records that the log has there are hidden.
     pub gaps: Vec<Range<u64>>,
-}
-
-/// The last region that accepted writes before a move.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FormerHome {
-    /// The id of that region.
-    pub region: RegionId,
-    /// Whether the new home waits for all of its writes.
-    pub is_awaited: bool,
 }
 
 impl Role {
     /// Returns the role of a partition; `None` if its topic is local.
     pub fn of(catalog: &Catalog, topic: &Topic, number: u32) -> Option<Self> {
         let (stream, me) = (catalog.stream_of(topic)?, catalog.regions().me()?);
-        let map = &catalog.regions().map;
-        // Until a majority has the history, a lost home may have the only copy of it.
-        let has_only_copy = |region| !stream.is_seeded && map.regions.contains_key(&region);
-        let former_home = |region| FormerHome {
-            region,
-            is_awaited: map.is_live(region) || has_only_copy(region),
-        };
+        let (map, is_own_journal) =
+            (&catalog.regions().map, journal_owner(&topic.name) == Some(me));
         Some(Self {
             topic: topic.name.clone(),
             number,
@@ -92,9 +80,11 @@ impl Role {
             writer: stream.writer_of(number),
             home: stream.home,
             epoch: stream.epoch,
-            failover_epoch: stream.failover_epoch,
+            tenure: if stream.author() == Some(me) { map.tenure(me) } else { 0 },
             revision: stream.revision(),
-            former_home: stream.moving_from.map(former_home),
+            former_home: stream.moving_from,
+            is_voided: map.is_voided(me, stream) || is_own_journal && map.must_revert(me),
+            lack: stream.lacking.get(&me).copied(),
             gaps: stream.gaps.get(&number).cloned().unwrap_or_default(),
         })
     }
@@ -104,12 +94,15 @@ impl Role {
         self.writer.is_none_or(|writer| writer == self.me) && self.former_home.is_none()
     }
 
-    /// Whether the partition accepts the batches of Kafka's transactions.
-    ///
-    /// Only ended transactions leave a region, so a batch could not wait for a majority. In active
-    /// mode, the coordinator would send its markers to the addressed lane.
+    /// Whether the transactions that this region has begun may still end in the partition.
+    pub fn ends_transactions(&self) -> bool {
+        self.writes() || self.former_home == Some(self.me) || self.is_voided
+    }
+
+    /// Whether the partition accepts the batches of Kafka's transactions. In active mode, the
+    /// coordinator would send its markers to the addressed lane.
     pub fn takes_transactions(&self) -> bool {
-        self.mode == Mode::Home && self.writes()
+        self.mode != Mode::Active && self.writes()
     }
 
     /// The number of other regions that form a majority with this one.
@@ -135,6 +128,17 @@ impl Role {
     }
 }
 
+/// Whether a pattern applies to a topic. A capped collection stays local, and the parts of a
+/// projection go with its source.
+pub fn follows_patterns(catalog: &Catalog, topic: &Topic) -> bool {
+    let version = topic.name.strip_suffix(QUARANTINE_SUFFIX).and_then(|name| catalog.topic(name));
+    let has = |topic: &Topic, option| {
+        let options = topic.collection.as_ref().map(|it| Document::from_bytes(it.options.clone()));
+        options.is_some_and(|it| it.is_ok_and(|it| it.get(option).is_some_and(|it| it.is_truthy())))
+    };
+    !has(topic, "capped") && !has(version.unwrap_or(topic), "projection")
+}
+
 /// Returns the first of the gaps that ends after `offset`.
 pub(super) fn next_gap(gaps: &[Range<u64>], offset: Offset) -> Option<Range<Offset>> {
     let gap = gaps.iter().find(|gap| offset.0 < gap.end)?;
@@ -154,23 +158,8 @@ pub struct Receipt {
     pub end: Offset,
     /// It has all that was committed at this time.
     pub as_of: Nanos,
-    /// Whether it has ever reached a high watermark.
-    pub was_current: bool,
     /// The high watermark that it reaches next, and the time of that.
     goal: (Offset, Nanos),
-}
-
-/// The result of a new home's catch-up.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Takeover {
-    /// The end of its log.
-    pub end: Offset,
-    /// Whether it has every write of the former home.
-    pub is_complete: bool,
-}
-
-millpond_shard::proto_structs! {
-    Takeover { 1: end, 2: is_complete }
 }
 
 /// A partition's role, and its progress in it.
@@ -180,17 +169,18 @@ pub struct Regional {
     /// The gaps of the role. They outlast the replication.
     gaps: RefCell<Rc<[Range<u64>]>>,
     policy: RefCell<Arc<Policy>>,
+    /// Whether the topic takes no writes until the map has it, or it is deleted.
+    is_held: Cell<bool>,
+    /// Whether a failover can void records of the log. `confirmed` is the end of the others.
+    is_voidable: Cell<bool>,
+    confirmed: Cell<Offset>,
+    /// The number of commits that have begun at this replica.
+    commits: Cell<u64>,
     /// The term in which the leader has found its role to be current, and its log ready.
     ready_in: Cell<Option<Term>>,
     receipts: RefCell<BTreeMap<RegionId, Receipt>>,
-    /// For a shard: the offset in each other region's log up to which it has merged.
-    merged: RefCell<BTreeMap<RegionId, Offset>>,
-    /// For the home of a shard: the end of its log once it had rejected what another region has of
-    /// earlier homes.
-    judged: RefCell<BTreeMap<RegionId, Offset>>,
     /// For any replica of a shard: the offset before which all other regions have its log.
     received: Cell<Offset>,
-    takeover: Cell<Option<Takeover>>,
     problems: RefCell<Vec<Weak<String>>>,
     /// The last problem of another region's copy, and when it was reported.
     foreign_problem: RefCell<Option<(String, Nanos)>>,
@@ -200,24 +190,62 @@ pub struct Regional {
 impl Regional {
     /// Follows the catalog.
     pub fn refresh(&self, catalog: &Catalog, topic: &Topic, number: u32) {
-        let role = Role::of(catalog, topic, number);
+        let (role, regions) = (Role::of(catalog, topic, number), catalog.regions());
         self.gaps.replace(catalog.gaps_of(topic, number).into());
+        let is_awaited = catalog.awaited_rule(topic).is_some() && follows_patterns(catalog, topic);
+        self.is_held.set(is_awaited || regions.doomed.contains(&topic.topic_id));
+        self.is_voidable.set(match &role {
+            Some(role) => role.mode != Mode::Active && role.ends_transactions(),
+            None => is_awaited || regions.me().is_some() && COMPANION_LOGS.contains(&&*topic.name),
+        });
+        let spec = catalog.stream_of(topic).map(|it| it.policy.clone()).unwrap_or_default();
+        let policy = Document::from_bytes(spec).ok().and_then(|it| Policy::parse(&it).ok());
+        if role.is_some() {
+            self.policy.replace(Arc::new(policy.unwrap_or_default()));
+        }
         if self.role.borrow().as_deref() == role.as_ref() {
             return;
         }
-        let spec = catalog.stream_of(topic).map(|it| it.policy.clone()).unwrap_or_default();
-        let policy = Document::from_bytes(bytes::Bytes::from(spec))
-            .ok()
-            .and_then(|it| Policy::parse(&it).ok());
-        self.policy.replace(Arc::new(policy.unwrap_or_default()));
         self.role.replace(role.map(Rc::new));
         self.ready_in.set(None);
         self.receipts.take();
-        self.merged.take();
-        self.judged.take();
         self.received.take();
-        self.takeover.set(None);
         self.changed.notify_waiters();
+    }
+
+    /// Whether the topic takes no writes at the moment, although it is not replicated.
+    pub fn is_held(&self) -> bool {
+        self.is_held.get()
+    }
+
+    /// Notes that the commit of a transaction begins, which this partition decides or prepares.
+    pub fn note_commit(&self) {
+        self.commits.update(|count| count + 1);
+    }
+
+    /// Returns a number that changes with each [`Self::note_commit`].
+    pub fn commits(&self) -> u64 {
+        self.commits.get()
+    }
+
+    /// Returns the offset from which a failover may void the log; `None` if it voids nothing.
+    pub fn unconfirmed(&self) -> Option<Offset> {
+        self.is_voidable.get().then(|| self.confirmed.get())
+    }
+
+    /// Notes that no failover voids the log before `end`.
+    pub fn set_confirmed(&self, end: Offset) {
+        self.confirmed.set(end);
+    }
+
+    /// Returns what compaction must observe.
+    pub fn restraint(&self) -> Restraint {
+        let is_shard = self.role.borrow().as_ref().is_some_and(|role| role.is_collection);
+        Restraint {
+            unconfirmed: self.unconfirmed(),
+            unreceived: is_shard.then(|| self.received.get()),
+            hidden: self.gaps.borrow().to_vec(),
+        }
     }
 
     /// Returns the role; `None` if the partition is not replicated between regions.
@@ -271,6 +299,9 @@ impl Regional {
 
     /// Returns why the leader of `term` must not accept a client's write at the moment.
     pub fn obstacle(&self, term: Term, has_lease: impl Fn() -> bool) -> Option<&'static str> {
+        if self.is_held.get() {
+            return Some("the regions are agreeing on its creation or its deletion");
+        }
         let role = self.role.borrow();
         match role.as_ref()? {
             role if !role.writes() => Some("its home is moving, or is another region"),
@@ -284,17 +315,15 @@ impl Regional {
     /// Notes that a region has the log up to `end`, while it ends at `high_watermark`.
     pub fn note_receipt(&self, of: RegionId, end: Offset, high_watermark: Offset, now: Nanos) {
         let mut receipts = self.receipts.borrow_mut();
-        let first = Receipt { end, as_of: now, was_current: false, goal: (high_watermark, now) };
+        let first = Receipt { end, as_of: now, goal: (high_watermark, now) };
         let receipt = receipts.entry(of).or_insert(first);
         receipt.end = receipt.end.max(end);
         if end >= receipt.goal.0 {
-            receipt.was_current = true;
             (receipt.as_of, receipt.goal) = (receipt.goal.1, (high_watermark, now));
         }
         if end >= high_watermark {
             receipt.as_of = now;
         }
-        self.changed.notify_waiters();
     }
 
     /// Notes that the log has grown only now, while a region was waiting at its end.
@@ -328,25 +357,9 @@ impl Regional {
         (now < at + FOREIGN_PROBLEM_NS).then_some(problem)
     }
 
-    /// Notes the end of the log after the home has rejected what `source` has of earlier homes.
-    pub fn note_judged(&self, source: RegionId, end: Offset) {
-        self.judged.borrow_mut().insert(source, end);
-    }
-
-    /// Whether a region has all that this home has kept or rejected of the writes of earlier homes.
-    pub fn is_settled(&self, region: RegionId) -> bool {
-        let ends = self.judged.borrow().get(&region).copied().zip(self.receipt(region));
-        ends.is_some_and(|(judged, receipt)| receipt.end >= judged)
-    }
-
     /// Notes that all other regions have the log before `end`.
     pub fn set_received(&self, end: Offset) {
         self.received.set(end);
-    }
-
-    /// Returns the offset from which another region may lack a shard's deletes.
-    pub fn unreceived(&self) -> Option<Offset> {
-        self.role.borrow().as_ref().filter(|role| role.is_collection).map(|_| self.received.get())
     }
 
     /// Returns how much of the log a region has, if it has pulled in the current role.
@@ -354,126 +367,14 @@ impl Regional {
         self.receipts.borrow().get(&of).copied()
     }
 
-    /// Notes that the shard has merged the log of `source` up to `end`.
-    pub fn note_merged(&self, source: RegionId, end: Offset) {
-        self.merged.borrow_mut().insert(source, end);
-        self.changed.notify_waiters();
-    }
-
-    /// Returns the result of a new home's catch-up, once that has ended.
-    pub fn takeover(&self) -> Option<Takeover> {
-        self.takeover.get()
-    }
-
-    /// Records the result of a new home's catch-up.
-    pub fn set_takeover(&self, takeover: Takeover) {
-        self.takeover.set(Some(takeover));
-    }
-
-    /// Waits until `holds` is true. Returns false if the role ends before.
-    async fn wait_until(&self, role: &Rc<Role>, holds: impl Fn() -> bool) -> bool {
+    /// Waits until the partition has another role.
+    pub async fn await_end(&self, role: &Rc<Role>) {
         loop {
             let changed = self.changed.notified();
-            if !self.has_role(role) || holds() {
-                return self.has_role(role);
+            if !self.has_role(role) {
+                return;
             }
             changed.await;
         }
-    }
-
-    /// Waits until the partition has another role.
-    pub async fn await_end(&self, role: &Rc<Role>) {
-        self.wait_until(role, || false).await;
-    }
-
-    /// Waits until a shard has merged another region's log up to `end`, or its role ends.
-    pub async fn await_merged(&self, role: &Rc<Role>, source: RegionId, end: Offset) {
-        self.wait_until(role, || self.merged.borrow().get(&source).is_some_and(|at| *at >= end))
-            .await;
-    }
-
-    /// In quorum mode, waits until a majority of the regions has the log up to `end`. `role` is the
-    /// one in which the caller has written.
-    pub async fn await_majority(
-        &self,
-        rt: &Runtime,
-        role: &Rc<Role>,
-        end: Offset,
-    ) -> Result<(), NodeError> {
-        let outcome = async {
-            loop {
-                let changed = self.changed.notified();
-                match self.is_on_majority(role, end) {
-                    Some(outcome) => return outcome,
-                    None => changed.await,
-                }
-            }
-        };
-        if role.mode != Mode::Quorum || timeout(rt, MAJORITY_WAIT, outcome).await.unwrap_or(false) {
-            return Ok(());
-        }
-        let message = "a majority of the regions has not confirmed the write";
-        let failure = Failure::new(Code::MaybeDone, message, "see `millpond region status`");
-        Err(NodeError::Forwarded(Box::new(failure.retry_after(100))))
-    }
-
-    /// Whether a write up to `end` is known to be on a majority; `None` while that may yet show.
-    fn is_on_majority(&self, written_in: &Role, end: Offset) -> Option<bool> {
-        let Some(role) = self.role().filter(|it| it.stream == written_in.stream) else {
-            return Some(false);
-        };
-        if role.revision == written_in.revision {
-            let copies = self.receipts.borrow().values().filter(|it| it.end >= end).count();
-            return (copies >= role.peers_of_majority()).then_some(true);
-        } else if role.is_collection {
-            // Its retry is recognised at the next home.
-            return Some(false);
-        }
-        // The next home opens with all records outside the gaps. With it, two regions have them.
-        let is_skipped = role.gaps.iter().any(|gap| gap.start < end.0 && end.0 <= gap.end);
-        let has_two = !is_skipped && !role.writes();
-        role.former_home.is_none().then_some(has_two && role.peers_of_majority() <= 1)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the role of region 0 of three, whose home was there until the revision 3.
-    fn role(revision: u64, gaps: Option<Range<u64>>) -> Role {
-        let is_moving = revision.is_multiple_of(2);
-        Role {
-            topic: "t".into(),
-            number: 0,
-            stream: 7,
-            mode: Mode::Quorum,
-            is_collection: false,
-            me: 0,
-            peers: vec![1, 2],
-            writer: Some(u8::from(revision > 3)),
-            home: u8::from(revision > 3),
-            epoch: revision as u32 / 2,
-            failover_epoch: 0,
-            revision,
-            former_home: is_moving.then_some(FormerHome { region: 0, is_awaited: true }),
-            gaps: gaps.into_iter().collect(),
-        }
-    }
-
-    #[test]
-    fn write_that_waits_during_a_move_succeeds_unless_it_is_skipped() {
-        let outcome = |now: Role, confirmed: u64| {
-            let regional = Regional::default();
-            regional.role.replace(Some(Rc::new(now)));
-            regional.note_receipt(2, Offset(confirmed), Offset(10), 0);
-            regional.is_on_majority(&role(3, None), Offset(10))
-        };
-        assert_eq!(outcome(role(3, None), 9), None);
-        assert_eq!(outcome(role(3, None), 10), Some(true));
-        assert_eq!(outcome(role(4, None), 10), None, "the new home may have asked region 2 before");
-        assert_eq!(outcome(role(5, None), 0), Some(true));
-        assert_eq!(outcome(role(5, Some(10..99)), 0), Some(true));
-        assert_eq!(outcome(role(5, Some(9..99)), 10), Some(false));
     }
 }

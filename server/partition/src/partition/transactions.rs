@@ -53,15 +53,17 @@ impl Partition {
             return self.wait_high_watermark(self.state()?.end_offset).await;
         }
         let is_open = self.producer(producer_id)?.is_some_and(|it| it.open.is_some());
-        if let Some(role) = self.regional.role().filter(|_| !is_open) {
+        if let Some(role) = self.regional.role() {
             // In a copy, the marker would take an offset that belongs to another region.
-            if !role.takes_transactions() {
+            if !(role.takes_transactions() || is_open && role.ends_transactions()) {
                 // A newer leader could have the transaction's records.
                 self.confirm().await?;
                 return self.wait_high_watermark(self.state()?.end_offset).await;
-            } else if !self.regional.is_ready(self.serves()?) {
+            } else if role.writes() && !self.regional.is_ready(self.serves()?) {
                 return Err(NodeError::LeaderNotReady);
             }
+        } else if self.regional.is_held() && !is_open {
+            return self.confirm().await.map(drop);
         }
         let now_ms = self.driver.rt().wall_ms();
         let time_ms = if commit_ms > 0 { commit_ms } else { now_ms };

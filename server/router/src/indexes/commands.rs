@@ -175,12 +175,17 @@ impl Indexes<'_> {
     fn check_region(self, target: &Target, new: &[Index]) -> Result<()> {
         let (catalog, name) = (self.router.catalog.borrow(), &target.collection.namespace);
         let stream = catalog.topic_by_id(target.topic_id).and_then(|it| catalog.stream_of(it));
-        let message = match stream {
-            Some(it) if it.mode == Mode::Active && new.iter().any(Index::refuses_duplicates) => {
+        let awaited = catalog.topic_by_id(target.topic_id).and_then(|it| catalog.awaited_rule(it));
+        let awaited =
+            awaited.filter(|_| !crate::options_of(&target.collection).contains_key("capped"));
+        let rule =
+            stream.map(|it| (it.mode, it.home)).or(awaited.map(|(_, it)| (it.mode, it.home)));
+        let message = match rule {
+            Some((Mode::Active, _)) if new.iter().any(Index::refuses_duplicates) => {
                 format!("{name} cannot have a unique index: every region writes to it")
             }
-            Some(it) if catalog.regions().me() != Some(it.home) => {
-                let home = catalog.regions().map.name_of(it.home);
+            Some((_, home)) if catalog.regions().me() != Some(home) => {
+                let home = catalog.regions().map.name_of(home);
                 format!("the indexes of {name} are changed in its home region, {home}")
             }
             _ => return Ok(()),

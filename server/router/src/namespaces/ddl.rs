@@ -188,6 +188,9 @@ impl Namespaces<'_> {
     }
 
     async fn drop_batch(self, targets: &[Target], ends_database: bool) -> Result<()> {
+        for target in targets {
+            self.cluster().delete_copies(target.topic_id).await?;
+        }
         let visible = targets.iter().filter(|it| !is_hidden(it.collection.namespace.database()));
         let mut left = Vec::from_iter(visible.map(|target| (target, Demand::Reachable)));
         let plan = |all: &[Closed], time: CommitTime| CollectionChange::Drop {

@@ -99,7 +99,14 @@ pub trait Cluster {
         shard: ShardId,
         request: Request,
     ) -> LocalBoxFuture<'static, Result<Response, ShardError>>;
-    /// Appends the events of a transaction in the home of their topic; `None` if it has no home.
+    /// Waits until a majority of the regions has all that this one has committed in a tenure.
+    fn await_majority(&self, tenure: u32) -> LocalBoxFuture<'static, Result<(), Failure>>;
+    /// Deletes the copies that other regions have of a topic, if a client may delete it.
+    fn delete_copies(
+        self: Rc<Self>,
+        topic_id: u64,
+    ) -> LocalBoxFuture<'static, Result<bool, Failure>>;
+    /// Appends the events of a transaction in the home of their topic; `None` if that is this region.
     fn publish_at_home(
         self: Rc<Self>,
         partition: ShardId,

@@ -74,6 +74,13 @@ impl Transactions<'_> {
         if effects.events.keys().any(|(topic_id, _)| catalog.topic_by_id(*topic_id).is_none()) {
             return Err(no_such_transaction("one of its topics was deleted"));
         }
+        let is_watched = |shard: &GroupId| self.router.home_mode_of(*shard).is_some();
+        if self.router.event_modes(effects).next().is_some()
+            && effects.carrier.is_none()
+            && !effects.participants.iter().any(is_watched)
+        {
+            return Err(no_such_transaction("the replication of one of its topics has begun"));
+        }
         Ok(())
     }
 
@@ -81,11 +88,10 @@ impl Transactions<'_> {
         loop {
             match transaction.phase() {
                 Phase::Open | Phase::Committing => self.router.rt.sleep(COMMIT_POLL).await,
-                Phase::Committed(time) => return Ok(time),
+                Phase::Committed(time) => return self.check_kept(transaction.tenure, time).await,
                 Phase::Aborted(why) => return Err(why.into()),
                 Phase::InDoubt => {
-                    let began = transaction.began;
-                    let token = transaction.witness().map(|shard| RecoveryToken { shard, began });
+                    let token = self.router.token_of(transaction);
                     return self.recover_outcome(transaction.id, token).await;
                 }
             }
@@ -98,19 +104,41 @@ impl Transactions<'_> {
         id: TransactionId,
         token: Option<RecoveryToken>,
     ) -> Result<CommitTime> {
-        let RecoveryToken { shard, began } = token.ok_or_else(unknown)?;
+        let RecoveryToken { shard, began, region } = token.ok_or_else(unknown)?;
+        let me = self.router.catalog.borrow().regions().me();
+        if region.zip(me).is_some_and(|((region, _), me)| region != me) {
+            return Err(forgotten("the transaction ran in another region").into());
+        }
         let status = self.command(shard, id, Command::Query).await?;
         let decision = match status {
             Status::Prepared(_, manifest) => self.query(id, &manifest.participants).await?,
             status => decide([status]),
         };
         match decision {
-            Decision::Resolve(time, _) | Decision::Committed(time) => Ok(time),
+            Decision::Resolve(time, _) | Decision::Committed(time) => {
+                self.check_kept(region.map_or(0, |(_, tenure)| tenure), time).await
+            }
             Decision::Aborted(_) if self.cluster().cluster_ms() - began.ms() > REMEMBERED_MS => {
                 Err(forgotten("the transaction began more than ten minutes ago").into())
             }
             Decision::Aborted(why) => Err(why.into()),
         }
+    }
+
+    /// Returns the time of an earlier commit, unless a failover may have left it behind, or may
+    /// still do so in quorum mode.
+    async fn check_kept(self, tenure: u32, time: CommitTime) -> Result<CommitTime> {
+        if self.router.catalog.borrow().tenure() != tenure {
+            let why = "the region has failed over; the transaction is either in the data or in \
+                       config.conflicts";
+            return Err(forgotten(why).into());
+        } else if self.router.catalog.borrow().doubts_commits() {
+            self.cluster()
+                .await_majority(tenure)
+                .await
+                .map_err(|it| unknown_outcome(&it.into()))?;
+        }
+        Ok(time)
     }
 
     /// Decides a transaction that a shard has prepared.
@@ -146,8 +174,7 @@ impl Transactions<'_> {
             let (topic, number) = found?;
             let partition = topic.partitions.get(number as usize)?;
             // Only the ordinary append checks that this region is still the home of a topic.
-            let has_home = catalog.stream_of(topic).is_some_and(|it| it.mode != Mode::Active);
-            let is_direct = topic.collection.is_some() || !has_home;
+            let is_direct = topic.collection.is_some() || catalog.home_mode_of(topic).is_none();
             (is_direct && partition.replicas.is_none()).then_some(partition.log_dir)
         });
         let first = log_dirs.next().flatten();
@@ -288,24 +315,51 @@ fn forgotten(why: &str) -> Error {
 }
 
 impl Router {
-    /// The task that commits a transaction. It reports the outcome as soon as that is durable.
+    /// The task that commits a transaction. In quorum mode, it waits for the other regions.
     async fn commit(
         self: Rc<Self>,
         transaction: Arc<Transaction>,
         effects: Effects,
         decided: oneshot::Sender<Result<CommitTime>>,
     ) {
-        let (caller, id) = (Caller::default(), transaction.id);
-        let report = |outcome: Result<CommitTime>| {
+        let modes = effects.participants.iter().filter_map(|shard| self.home_mode_of(*shard));
+        let modes =
+            Vec::from_iter(modes.chain(self.event_modes(&effects)).filter(|_| !effects.is_replay));
+        let is_watched = !modes.is_empty()
+            || effects.carrier.is_some() && self.catalog.borrow().regions().me().is_some();
+        let mut decided = Some(decided);
+        let mut report = |outcome: Result<CommitTime>| {
             transaction.set_phase(match &outcome {
                 Ok(time) => Phase::Committed(*time),
                 Err(DocumentError::Failed(why)) => Phase::Aborted(why.clone()),
                 Err(_) => Phase::InDoubt,
             });
             // The client may have left.
-            let _ = decided.send(outcome);
+            decided.take().map(|decided| decided.send(outcome));
         };
-        let (documents, after) = (Transactions::new(&self, &caller), effects.view.time);
+        let admission = self.commits.admit(&self.rt, is_watched).await;
+        let (needs_majority, mut local) = (modes.contains(&Mode::Quorum), None);
+        let note = |outcome: Result<CommitTime>| match outcome {
+            Ok(time) if needs_majority => local = Some(time),
+            outcome => report(outcome),
+        };
+        self.commit_here(transaction.id, effects, note).await;
+        drop(admission);
+        if let Some(time) = local {
+            let confirmed = self.cluster().await_majority(transaction.tenure).await;
+            report(confirmed.map(|()| time).map_err(|failure| unknown_outcome(&failure.into())));
+        }
+    }
+
+    /// Commits a transaction in this region. Calls `report` as soon as the outcome is durable.
+    async fn commit_here(
+        self: &Rc<Self>,
+        id: TransactionId,
+        effects: Effects,
+        report: impl FnOnce(Result<CommitTime>),
+    ) {
+        let caller = Caller::default();
+        let (documents, after) = (Transactions::new(self, &caller), effects.view.time);
         let publisher = (!effects.events.is_empty()).then(|| self.take_publisher());
         let awaits_changes = effects.awaits_changes;
         let (manifest, _memory) = self.manifest_of(id, effects, publisher);
@@ -353,6 +407,21 @@ impl Router {
         }
     }
 
+    /// Returns the mode of a shard's collection, if that has a home.
+    pub(super) fn home_mode_of(&self, shard: GroupId) -> Option<Mode> {
+        let catalog = self.catalog.borrow();
+        catalog.regions().me()?;
+        catalog.home_mode_of(catalog.partition_of(shard)?.0)
+    }
+
+    /// Returns the modes of those topics of a transaction's events that have a home.
+    fn event_modes(&self, effects: &Effects) -> impl Iterator<Item = Mode> {
+        effects.events.keys().filter_map(|(topic_id, _)| {
+            let catalog = self.catalog.borrow();
+            catalog.home_mode_of(catalog.topic_by_id(*topic_id)?)
+        })
+    }
+
     fn take_publisher(&self) -> Publisher {
         self.publishers.borrow_mut().pop().unwrap_or_else(|| Publisher::new(self.rt.rand()))
     }
@@ -361,10 +430,18 @@ impl Router {
     fn manifest_of(
         self: &Rc<Self>,
         id: TransactionId,
-        Effects { mut participants, mut unconfirmed, carrier, events, offsets, memory, .. }: Effects,
+        effects: Effects,
         publisher: Option<Publisher>,
     ) -> (Manifest, impl Sized + use<>) {
-        participants.extend(carrier.filter(|_| participants.is_empty()));
+        let has_home = self.event_modes(&effects).next().is_some();
+        let Effects { mut participants, mut unconfirmed, carrier, events, offsets, memory, .. } =
+            effects;
+        // The first has the outputs, and must be one that the cuts of a region watch.
+        match participants.iter().position(|shard| self.home_mode_of(*shard).is_some()) {
+            Some(watched) => participants.swap(0, watched),
+            None if has_home || participants.is_empty() => drop(participants.splice(..0, carrier)),
+            None => {}
+        }
         unconfirmed.extend(carrier);
         unconfirmed.retain(|shard| !participants.contains(shard));
         self.release_in_background(id, unconfirmed);

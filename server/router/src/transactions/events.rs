@@ -10,15 +10,12 @@ use crate::{
 };
 use millpond_batch::partitioner::partition_of_key;
 use millpond_bson::Document;
-use millpond_metadata::catalog::{Catalog, Hold, Namespace, Topic, regions::Mode};
+use millpond_metadata::catalog::{Catalog, Hold, Namespace, OUTBOX, Topic};
 use millpond_query::{Code, Error};
 use millpond_shard::{
     ShardId,
     transaction::{Command, Event, Status, no_such_transaction},
 };
-
-/// The collection whose shard prepares the transactions that change no document. It stays empty.
-pub const CARRIER: &str = "config.outbox";
 
 /// What the events for a topic must obey.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +26,7 @@ pub struct Destination {
     partitions: u32,
     batch_bytes_max: usize,
     needs_keys: bool,
+    has_home: bool,
 }
 
 impl Destination {
@@ -41,8 +39,10 @@ impl Destination {
             "is being restored"
         } else if settings.is_import_only {
             "is being migrated"
-        } else if lanes.is_some_and(|(stream, _)| stream.mode == Mode::Quorum) {
-            "is replicated in quorum mode"
+        } else if lanes.is_some_and(|(it, me)| it.author().is_some() && it.home != me) {
+            "has its home in another region, where the transaction must run"
+        } else if catalog.awaited_rule(topic).is_some() && !name.ends_with(".quarantine") {
+            return Err(no_such_transaction("the regions are agreeing on the new topic").into());
         } else if lanes.is_some_and(|(it, _)| it.partitions() as usize > topic.partitions.len()) {
             return Err(no_such_transaction("the topic is getting its lanes").into());
         } else if topic.partitions.iter().any(|it| settings.insync_min > it.replication()) {
@@ -55,6 +55,7 @@ impl Destination {
                     .map_or(topic.partitions.len() as u32, |(it, _)| it.definition.partitions),
                 batch_bytes_max: settings.message_bytes_max,
                 needs_keys: settings.compact,
+                has_home: catalog.home_mode_of(topic).is_some(),
             });
         };
         let message = format!("the topic {name} accepts no events: it {why}");
@@ -80,7 +81,10 @@ impl Transactions<'_> {
     pub async fn destination(self, name: &str) -> Result<Destination> {
         let transaction = self.open_transaction()?;
         let destination = self.find_destination(name).await?;
-        if transaction.witness().is_none() {
+        // The cuts of a region must see the transaction, and watch no other local shard.
+        let is_watched = !destination.has_home
+            || transaction.has_shard(|it| self.router.home_mode_of(it).is_some());
+        if transaction.witness().is_none() || !is_watched {
             Box::pin(self.join_carrier(transaction)).await?;
         }
         Ok(destination)
@@ -121,7 +125,7 @@ impl Transactions<'_> {
     async fn join_carrier(self, transaction: &Transaction) -> Result<()> {
         let group = self
             .router
-            .group_of(self.own_shard(CARRIER).await?)
+            .group_of(self.own_shard(OUTBOX).await?)
             .ok_or_else(DocumentError::collection_gone)?;
         if self.command(group, transaction.id, Command::Join).await? != Status::Done {
             return Err(DocumentError::collection_gone());

@@ -25,6 +25,8 @@ pub struct RecoveryToken {
     pub shard: GroupId,
     /// The start of the transaction.
     pub began: CommitTime,
+    /// If its cluster is a region: the number of that, and the tenure of its journal at the start.
+    pub region: Option<(u8, u32)>,
 }
 
 /// A command that is executing in a transaction. Dropping it without [`Step::succeed`] aborts the
@@ -50,8 +52,7 @@ impl Step {
     /// Ends the command, and leaves the transaction open.
     pub fn succeed(mut self) -> Option<RecoveryToken> {
         self.has_succeeded = true;
-        let began = self.transaction.began;
-        self.transaction.witness().map(|shard| RecoveryToken { shard, began })
+        self.router.token_of(&self.transaction)
     }
 }
 
@@ -78,7 +79,8 @@ impl Transactions<'_> {
             ReadConcern::At(time) => View { time, is_pinned: true },
             _ => View { time: now, is_pinned: false },
         };
-        let transaction = self.router.transactions.start(id, now, view)?;
+        let tenure = self.router.catalog.borrow().tenure();
+        let transaction = self.router.transactions.start(id, now, view, tenure)?;
         Ok(self.step(transaction)?.ok_or_else(unknown)?)
     }
 
@@ -163,6 +165,12 @@ pub(crate) fn unknown() -> Error {
 }
 
 impl Router {
+    /// Returns the token of a transaction; `None` if it has written nothing.
+    pub(super) fn token_of(&self, transaction: &Transaction) -> Option<RecoveryToken> {
+        let region = self.catalog.borrow().regions().me().map(|me| (me, transaction.tenure));
+        transaction.witness().map(|shard| RecoveryToken { shard, began: transaction.began, region })
+    }
+
     /// Returns a transaction of this node, which is aborted if it has expired.
     pub(super) fn find_transaction(
         self: &Rc<Self>,

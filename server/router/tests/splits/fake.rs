@@ -451,6 +451,14 @@ impl Cluster for Fake {
         panic!("the tests have no regions")
     }
 
+    fn await_majority(&self, _: u32) -> Later<Result<(), Failure>> {
+        panic!("the tests have no regions")
+    }
+
+    fn delete_copies(self: Rc<Self>, _: u64) -> Later<Result<bool, Failure>> {
+        Box::pin(async { Ok(false) })
+    }
+
     fn publish_at_home(self: Rc<Self>, _: ShardId, _: Bytes) -> Later<Option<Result<(), String>>> {
         panic!("the tests have no regions")
     }

@@ -12,6 +12,7 @@ use crate::{
     index_check::IndexKeys,
     isolation,
     locks::Resource,
+    versions,
     workspace::{Buffered, Phase, Preparation, Workspace, too_large},
 };
 use millpond_query::{Code, Error};
@@ -20,7 +21,7 @@ use millpond_shard::{
     CommitTime, ErrorKind, Response, TransactionId,
     entry::Entry,
     record::{Change, Committed, decode_prepared},
-    transaction::{Command, Manifest, Overdue, Prepared, Status},
+    transaction::{Command, Intent, Manifest, Overdue, Prepared, Status},
 };
 use millpond_store::Time;
 
@@ -28,6 +29,8 @@ use millpond_store::Time;
 const ONE_ENTRY_BYTES_MAX: usize = 256 << 10;
 /// Bytes of a log entry besides the intents and the events in it, generously.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
+/// Bytes by which an intent grows when another region replays it.
+const COPY_OVERHEAD_BYTES: usize = 16;
 /// How long a transaction stays in one phase before the shard itself looks after it.
 const OVERDUE_NS: Nanos = 1_000_000_000;
 
@@ -75,6 +78,8 @@ fn prepare(
 ) -> Result<()> {
     let (leader, now) = (&shard.leader, shard.now());
     shard.check_open()?;
+    versions::check_commit(shard, id, &manifest.outputs)?;
+    shard.partition.regional.note_commit();
     leader.pending(|pending| pending.observe(after))?;
     let describe = |it: &Workspace| (it.bytes(), it.intents().any(|it| it.after().is_some()));
     let found = leader.workspaces(|all| all.get(&id).map(describe));
@@ -107,7 +112,12 @@ fn stage_prepare(
         let workspace = all.get_mut(&id).ok_or_else(lost_workspace)?;
         let prepared = Prepared { id, manifest, intents: workspace.intents().cloned().collect() };
         let record = Change::preparing(&prepared);
-        if ENTRY_OVERHEAD_BYTES + record.bytes_max() > shard.partition.log.entry_bytes_max() {
+        let is_original =
+            |it: &&Intent| it.provenance.as_ref().is_some_and(|it| it.copied.is_none());
+        let copy_bytes = COPY_OVERHEAD_BYTES * prepared.intents.iter().filter(is_original).count();
+        if ENTRY_OVERHEAD_BYTES + record.bytes_max() + copy_bytes
+            > shard.partition.log.entry_bytes_max()
+        {
             return Err(too_large().into());
         }
         let has_changes = !prepared.intents.is_empty();

@@ -113,6 +113,10 @@ pub trait Host {
     ) -> LocalBoxFuture<'_, Result<Vec<KeyUses>>>;
     /// Whether this region may accept writes as a home.
     fn has_lease(&self) -> bool;
+    /// Waits until a majority of the regions has all that this one has committed in a tenure.
+    fn await_majority(&self, tenure: u32) -> LocalBoxFuture<'static, Result<(), String>>;
+    /// Whether this region accepts the writes to a topic; `None` unless the topic has a home.
+    fn is_home_of(&self, topic_id: u64) -> Option<bool>;
     /// An empty charge to the memory of queries.
     fn query_memory(&self) -> millpond_resources::Charge;
 

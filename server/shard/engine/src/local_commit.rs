@@ -60,7 +60,9 @@ impl LocalCommit<'_> {
     /// Appends what other writes have staged. Returns whether all shards accept a further batch.
     fn append_earlier_writes(&self) -> bool {
         self.shards.iter().all(|shard| {
-            shard.check_open().is_ok() && append::try_all(&shard.partition, &shard.leader)
+            shard.check_open().is_ok()
+                && crate::versions::check_commit(shard, self.id, &<_>::default()).is_ok()
+                && append::try_all(&shard.partition, &shard.leader)
         })
     }
 
@@ -107,6 +109,7 @@ impl LocalCommit<'_> {
 
     /// Stages the changes of one shard, and returns their batch.
     fn stage(&self, shard: &Execution<'_>, time: CommitTime) -> Result<(GroupId, BytesMut)> {
+        shard.partition.regional.note_commit();
         commit_at_once(shard, self.id, time)?;
         let batch = shard.leader.pending(Pending::take_batch)?.expect("the commit is staged");
         append::check_continues(&shard.partition, &shard.leader, &batch)?;

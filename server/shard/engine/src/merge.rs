@@ -1,8 +1,9 @@
 //! Merges the changes of another region into a shard, as ordinary records of its log.
 //!
-//! Each change is decided under the lock of its document. Its conflict is recorded before the change
-//! is staged, so a crash repeats a conflict and never loses one. Validators and unique indexes do
-//! not apply: the region that took the write has enforced them.
+//! Each change is decided under the lock of its document. In active mode, its conflict is recorded
+//! before the change is staged, so a crash repeats a conflict and never loses one. The changes of a
+//! home are *replayed*: the later stamp wins. Validators and unique indexes do not apply: the region
+//! that took the write has enforced them.
 //!
 //! A document without valid keys in an index must neither stop the merge nor be missing from the
 //! index. In active mode, the home rejects it by writing its own version again. Any other region
@@ -15,37 +16,33 @@ use crate::{
     index_check::IndexKeys,
     index_commands,
     indexes::entries_of,
-    isolation, versions,
+    isolation,
+    locks::Resource,
+    versions,
     write::memory_for,
 };
 use bytes::Bytes;
 use millpond_batch::HEADER_BYTES;
 use millpond_bson::{Document, doc, key};
 use millpond_partition::regional::Role;
+use millpond_query::{Code, Error};
 use millpond_resources::MemoryPermit;
 use millpond_runtime::Rt;
 use millpond_shard::{
-    ErrorKind,
+    ErrorKind, Response, Written,
     entry::Entry,
     indexes::IndexCommand,
     record::{Change, Provenance},
-    shipping::{Action, Shipped, Standing, decide, kind_of},
+    shipping::{Replay, Shipped, kind_of},
     time::UNAWAITED_MS_MAX,
-    version::{Conflict, Versioned},
+    version::{Conflict, Merge, Versioned},
 };
 use std::rc::Rc;
 
-/// The result of an attempt to merge one change.
-enum Merged {
-    Done,
-    /// The home has yet to decide on it.
-    Deferred,
-    /// An index of this region refuses the resulting document, which has this key.
-    Refused(Bytes, Document),
-}
+/// An index of this region refuses a document, which has this key.
+struct Refused(Bytes, Document);
 
-/// Merges changes in their order, and waits until they are committed. Returns false if the home has
-/// yet to decide on one of them.
+/// Merges the changes of an active collection in their order, and waits until they are committed.
 ///
 /// `record` makes a conflict of the document with this `{_id: ...}` durable. Its last argument is
 /// the error of an index that has refused the loser.
@@ -54,19 +51,76 @@ pub async fn merge(
     role: &Rc<Role>,
     changes: Vec<Shipped>,
     record: impl AsyncFn(&Document, Conflict, Option<String>) -> Result<()>,
-) -> Result<bool> {
-    let mut rest = &changes[..];
-    while let [shipped, later @ ..] = rest {
+) -> Result<()> {
+    for shipped in &changes {
         shard.rt().yield_if_needed().await;
-        match merge_one(shard, role, shipped, &record).await? {
-            Merged::Done => rest = later,
-            Merged::Deferred => break,
-            Merged::Refused(key, document) => {
-                Box::pin(drop_refusing(shard, role, &key, &document)).await?;
-            }
+        while let Err(Refused(key, document)) = merge_one(shard, role, shipped, &record).await? {
+            Box::pin(drop_refusing(shard, role, &key, &document)).await?;
         }
     }
-    settle(shard).await.map(|()| rest.is_empty())
+    settle(shard).await
+}
+
+/// Executes a [`Replay`].
+pub(crate) async fn replay(shard: &Execution<'_>, request: Replay) -> Result<Response> {
+    let role =
+        shard.partition.regional.role().filter(|it| it.stream == request.stream && !it.writes());
+    let role = role.ok_or_else(|| unavailable("its home has moved"))?;
+    let membership = shard.membership.get();
+    if let Some(membership) = membership {
+        isolation::join(shard, membership).await?;
+    }
+    for shipped in request.changes {
+        shard.rt().yield_if_needed().await;
+        if let Err(Refused(key, document)) = replay_one(shard, &role, shipped).await? {
+            // An index is not dropped while a transaction is open.
+            membership.inspect(|it| shard.leader.forget(&it.id));
+            Box::pin(drop_refusing(shard, &role, &key, &document)).await?;
+            let message = "an index has refused a document of the home";
+            return Err(Error::new(Code::WRITE_CONFLICT, message).into());
+        }
+    }
+    let joined = membership.map(|it| isolation::leave(shard, it)).transpose()?;
+    // What it has passed over may be staged only.
+    settle(shard).await?;
+    Ok(Response::Written(Written { joined, ..Written::default() }))
+}
+
+async fn replay_one(
+    shard: &Execution<'_>,
+    role: &Rc<Role>,
+    shipped: Shipped,
+) -> Result<Result<(), Refused>> {
+    let key = key_of(&shipped)?;
+    let resource = Resource::Document(key.clone());
+    let _lock = isolation::lock(shard, resource.clone()).await?;
+    let (local, stamp) = (versions::newest(shard, role, &key).await?, shipped.state.version.stamp);
+    // Before the replication, all changes of a transaction had the same stamp, with the epoch 0.
+    if local.is_some_and(|it| it.stamp > stamp || it.stamp == stamp && stamp.epoch > 0) {
+        return Ok(Ok(()));
+    }
+    let (entry, deleted_id) = (shard.newest(&key).await?, shipped.deleted_id.clone());
+    let mut before = None;
+    if let Some(entry) = entry.as_ref().filter(|_| shipped.description.is_some()) {
+        before = Some(shard.examine(entry).await?.0);
+    }
+    let change = copy_of(role, key, entry.is_some(), before.as_ref(), shipped);
+    let change = Change { deleted_id, ..change };
+    let (memory, keys) = match (prepare(shard, &change).await, &change.document) {
+        (Err(ErrorKind::Failed(_)), Some(it)) => return Ok(Err(Refused(change.key, it.clone()))),
+        (prepared, _) => prepared?,
+    };
+    let Some(membership) = shard.membership.get() else {
+        return stage(shard, role, change, entry, (memory, keys)).map(Ok);
+    };
+    admit(shard, role, &change)?;
+    shard.leader.workspaces(|all| all.grant(membership.id, resource));
+    let keys = keys.map(IndexKeys::into_keys).unwrap_or_default();
+    isolation::buffer(shard, change, entry.as_ref(), keys).map(Ok)
+}
+
+fn key_of(shipped: &Shipped) -> Result<Bytes> {
+    Ok(key::encode(shipped.id().ok_or_else(|| unavailable("a change has no _id"))?).into())
 }
 
 /// Drops the indexes in which a document has no valid keys, or all if it has too many keys.
@@ -95,12 +149,6 @@ async fn drop_refusing(
     index_commands::execute(shard, IndexCommand::Drop(indexes)).await.map(drop)
 }
 
-/// Waits until the log has all changes that were accepted so far, also those of transactions.
-pub async fn drain(shard: &Execution<'_>) -> Result<()> {
-    let _drained = isolation::drain(shard).await?;
-    settle(shard).await
-}
-
 async fn settle(shard: &Execution<'_>) -> Result<()> {
     shard.leader.wait_applied(shard.leader.pending(|pending| pending.state().end)?).await
 }
@@ -110,42 +158,39 @@ async fn merge_one(
     role: &Rc<Role>,
     shipped: &Shipped,
     record: &impl AsyncFn(&Document, Conflict, Option<String>) -> Result<()>,
-) -> Result<Merged> {
-    let named = shipped.state.document.as_ref().or(shipped.deleted_id.as_ref());
-    let id =
-        named.and_then(|it| it.get("_id")).ok_or_else(|| unavailable("a change has no _id"))?;
-    let (key, id) = (Bytes::from(key::encode(id)), doc! {"_id": id});
+) -> Result<Result<(), Refused>> {
+    let (key, id) = (key_of(shipped)?, doc! {"_id": shipped.id()});
     let (entry, _lock) = isolation::begin_change(shard, &key).await?;
     let (version, remote) = (versions::newest(shard, role, &key).await?, &shipped.state.version);
     if version.as_ref().is_some_and(|it| it.covers(remote) && !remote.covers(it)) {
-        return Ok(Merged::Done);
+        return Ok(Ok(()));
     }
     let before = match &entry {
         Some(entry) => Some(shard.examine(entry).await?.0),
         None => None,
     };
     let local = version.map(|version| Versioned { version, document: before.clone() });
-    let (action, conflict) = decide_on(shard, role, local, shipped).await?;
-    if let Some(conflict) = conflict {
-        record(&id, conflict, None).await?;
-    }
-    let mut change = match action {
-        Action::Keep => return Ok(Merged::Done),
-        Action::Defer => return Ok(Merged::Deferred),
-        Action::Adopt => copy_of(role, key, before.as_ref(), shipped.clone()),
-        Action::Author(state) => change_to(role, key, before.is_some(), state, None),
+    let mut change = match decide(shard, local, shipped.state.clone()).await? {
+        Merge::Keep => return Ok(Ok(())),
+        Merge::Adopt => copy_of(role, key, before.is_some(), before.as_ref(), shipped.clone()),
+        Merge::Combine { result, conflict } => {
+            if let Some(conflict) = conflict {
+                record(&id, conflict, None).await?;
+            }
+            change_to(role, key, before.is_some(), result, None)
+        }
     };
-    let mut may_reject = role.writer.is_none() && role.home == role.me;
+    let mut may_reject = role.home == role.me;
     loop {
         change.deleted_id = change.document.is_none().then(|| id.clone());
         let (refusal, document) = match (prepare(shard, &change).await, &change.document) {
             (Err(ErrorKind::Failed(refusal)), Some(document)) => (refusal, document.clone()),
             (prepared, _) => {
-                return stage(shard, role, change, entry, prepared?).map(|()| Merged::Done);
+                return stage(shard, role, change, entry, prepared?).map(Ok);
             }
         };
         let Some(refused) = change.provenance.filter(|_| std::mem::take(&mut may_reject)) else {
-            return Ok(Merged::Refused(change.key, document));
+            return Ok(Err(Refused(change.key, document)));
         };
         // To the other regions, this is a client's write that has seen the refused one.
         let loser = Versioned { version: refused.version, document: Some(document) };
@@ -158,35 +203,31 @@ async fn merge_one(
     }
 }
 
-async fn decide_on(
+async fn decide(
     shard: &Execution<'_>,
-    role: &Role,
     local: Option<Versioned>,
-    Shipped { state: remote, source, .. }: &Shipped,
-) -> Result<(Action, Option<Conflict>)> {
-    let standing = match role.writer {
-        Some(_) if role.writes() => Standing::Home(versions::stamp(shard, role)?),
-        Some(home) if home == role.me => Standing::Heir(role.failover_epoch),
-        Some(home) if home == source.via => Standing::Follower,
-        Some(_) => Standing::Bystander(role.epoch),
-        None => {
-            let (policy, remote) = (shard.partition.regional.policy(), remote.clone());
-            let bytes = remote.document.as_ref().map_or(0, Document::byte_len);
-            let is_costly = local.as_ref().is_some_and(|it| !remote.version.covers(&it.version))
-                && (bytes > versions::INLINE_BYTES_MAX || policy.name() == "rule");
-            let merge = move || Ok(decide(Standing::Peer(&policy), local.as_ref(), &remote));
-            return Ok(if is_costly { shard.evaluator.on_pool(merge).await } else { merge() }?);
-        }
-    };
-    Ok(decide(standing, local.as_ref(), remote))
+    remote: Versioned,
+) -> Result<Merge> {
+    let policy = shard.partition.regional.policy();
+    let bytes = remote.document.as_ref().map_or(0, Document::byte_len);
+    let is_costly = local.as_ref().is_some_and(|it| !remote.version.covers(&it.version))
+        && (bytes > versions::INLINE_BYTES_MAX || policy.name() == "rule");
+    let merge = move || Ok(policy.merge(local.as_ref(), &remote));
+    Ok(if is_costly { shard.evaluator.on_pool(merge).await } else { merge() }?)
 }
 
 /// Returns the record that adopts a change. It is an update only if it replaces the same document
 /// as the original did.
-fn copy_of(role: &Role, key: Bytes, before: Option<&Document>, shipped: Shipped) -> Change {
+fn copy_of(
+    role: &Role,
+    key: Bytes,
+    exists: bool,
+    before: Option<&Document>,
+    shipped: Shipped,
+) -> Change {
     let fits = |(base, _): &(u32, Document)| before.map(versions::checksum) == Some(*base);
     let description = shipped.description.filter(fits);
-    let mut change = change_to(role, key, before.is_some(), shipped.state, description);
+    let mut change = change_to(role, key, exists, shipped.state, description);
     change.provenance.iter_mut().for_each(|it| it.copied = Some(shipped.source));
     // With the session, a retry at the next home is recognised.
     Change { origin: shipped.origin.filter(|_| role.writer.is_some()), ..change }
@@ -220,25 +261,31 @@ fn stage(
     replaced: Option<Entry>,
     (memory, index_keys): (MemoryPermit, Option<IndexKeys>),
 ) -> Result<()> {
-    if !shard.partition.regional.has_role(role) {
-        return Err(unavailable("its home has moved"));
-    } else if change.document.is_some() && shard.directory.is_disk_low() {
-        return Err(disk_full());
-    } else if HEADER_BYTES + change.bytes_max() > shard.partition.log.entry_bytes_max() {
-        return Err(unavailable("a document is too large for the journal files of this server"));
-    }
-    let (now, copied) = (shard.now(), change.provenance.as_ref().and_then(|it| it.copied));
-    let latest_ms = shard.host.physical_ms() + UNAWAITED_MS_MAX;
+    admit(shard, role, &change)?;
+    let now = shard.now();
     shard.leader.pending(|pending| {
-        // A copy commits after its original, unless local writes would then wait for the clock.
-        if let Some(original) = copied.filter(|it| it.time.ms() <= latest_ms) {
-            pending.observe(original.time);
-        }
         pending.stage(change, replaced.as_ref(), now, Some(memory));
         pending.stage_index_keys(index_keys.map(IndexKeys::into_keys).unwrap_or_default());
     })?;
     append::start(&shard.partition, &shard.leader);
     Ok(())
+}
+
+/// Fails unless the shard takes a change now.
+fn admit(shard: &Execution<'_>, role: &Rc<Role>, change: &Change) -> Result<()> {
+    if !shard.partition.regional.has_role(role) {
+        return Err(unavailable("its home has moved"));
+    } else if change.document.is_some() && shard.directory.is_disk_low() {
+        return Err(disk_full());
+    } else if HEADER_BYTES + change.bytes_max() > shard.partition.log.entry_bytes_max() {
+        let message = "a document is too large for the journal files of this server";
+        return Err(Error::new(Code::BSON_OBJECT_TOO_LARGE, message).into());
+    }
+    // A copy commits after its original, unless local writes would then wait for the clock.
+    let latest_ms = shard.host.physical_ms() + UNAWAITED_MS_MAX;
+    let copied = change.provenance.as_ref().and_then(|it| it.copied);
+    let original = copied.map(|it| it.time).filter(|time| time.ms() <= latest_ms);
+    shard.leader.pending(|pending| pending.observe(original.unwrap_or_default()))
 }
 
 /// Returns the memory of a change, and its keys in the current indexes. No await may separate this

@@ -16,6 +16,7 @@ use millpond_batch::Header;
 use millpond_log::{DiskUse, LogError};
 use millpond_partition::{
     CAPACITY_WAIT, NodeError,
+    regional::Role,
     usage::{EXAMINED_NS, REQUEST_NS},
 };
 use millpond_runtime::{GroupId, LocalBoxFuture, Rt};
@@ -127,6 +128,9 @@ async fn execute(
         }
         Operation::Adopt(copies) => {
             Ok(or(Box::pin(handover::adopt(&shard, copies)), expire(timer)).await?)
+        }
+        Operation::Replay(request) => {
+            Ok(or(Box::pin(crate::merge::replay(&shard, request)), expire(timer)).await?)
         }
         Operation::ReadTimes(read) => {
             Ok(or(Box::pin(order::read_times(&shard, read)), expire(timer)).await?)
@@ -267,9 +271,11 @@ async fn publish(host: &dyn Host, group: GroupId, batch: &[u8]) -> Result<Respon
     if partition.find_published(&header).await.map_err(of_partition)?.is_some() {
         return Ok(Response::Transaction(Status::Done));
     }
-    partition.serves().map_err(of_partition)?;
-    if partition.regional.role().is_some_and(|role| !role.writes()) {
-        return Err(unavailable("another region writes to the partition"));
+    let term = partition.serves().map_err(of_partition)?;
+    let is_unready = |role: &Role| role.takes_transactions() && !partition.regional.is_ready(term);
+    if partition.regional.role().is_some_and(|role| !role.ends_transactions() || is_unready(&role))
+    {
+        return Err(unavailable("the home of the partition is moving"));
     }
     // The transaction has committed, so no limit of the topic may refuse its events.
     match partition.append_with(batch.into(), header, host.now_ms(), DiskUse::Reserve) {

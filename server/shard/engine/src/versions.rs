@@ -5,12 +5,13 @@ use crate::{
     failure::{Result, of_log, unavailable},
 };
 use millpond_bson::Document;
-use millpond_metadata::catalog::regions::Mode;
 use millpond_partition::regional::Role;
 use millpond_query::{Code, Error};
 use millpond_runtime::Offset;
 use millpond_shard::{
+    TransactionId,
     record::{Change, Provenance},
+    transaction::{Intent, Outputs, no_such_transaction},
     version::{Stamp, Version, Versioned},
 };
 
@@ -19,14 +20,32 @@ pub(crate) const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// Fails if this region must not accept the request's write at the moment.
 pub(crate) fn check_writable(shard: &Execution<'_>) -> Result<()> {
-    let regional = &shard.partition.regional;
-    if shard.membership.get().is_some() && regional.role().is_some_and(|it| it.mode == Mode::Quorum)
-    {
-        let message = "a transaction cannot write to a collection in quorum mode";
-        return Err(Error::new(Code::OPERATION_NOT_SUPPORTED_IN_TRANSACTION, message).into());
-    }
-    let obstacle = regional.obstacle(shard.leader.term(), || shard.host.has_lease());
+    let obstacle =
+        shard.partition.regional.obstacle(shard.leader.term(), || shard.host.has_lease());
     obstacle.map_or(Ok(()), |why| Err(unavailable(why)))
+}
+
+/// Aborts a client's transaction unless this region is still the home of what it changes.
+pub(crate) fn check_commit(
+    shard: &Execution<'_>,
+    id: TransactionId,
+    outputs: &Outputs,
+) -> Result<()> {
+    let is_copy = |it: &Intent| it.provenance.as_ref().is_some_and(|it| it.copied.is_some());
+    if shard.leader.workspaces(|all| all.get(&id).is_some_and(|it| it.intents().any(is_copy))) {
+        return Ok(());
+    }
+    let (regional, term) = (&shard.partition.regional, shard.leader.term());
+    let homes = outputs.events.iter().filter_map(|it| shard.host.is_home_of(it.topic_id));
+    let of_events = homes.reduce(|a, b| a && b).and_then(|is_home| match is_home {
+        false => Some("the home of one of its topics is moving, or is another region"),
+        // Until then, the catalog of this node may be behind.
+        true if !regional.is_ready(term) => Some("its leader is confirming the home"),
+        true if !shard.host.has_lease() => Some("this region has no contact with a majority"),
+        true => None,
+    });
+    let obstacle = regional.obstacle(term, || shard.host.has_lease()).or(of_events);
+    obstacle.map_or(Ok(()), |why| Err(no_such_transaction(why).into()))
 }
 
 /// Fails if the record at `offset`, of an earlier attempt of a write, may have become a conflict.

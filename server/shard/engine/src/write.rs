@@ -121,9 +121,10 @@ impl<'a> Writer<'a> {
             // Without a commit of its own, nothing shows that the write saw the newest versions.
             shard.confirm_leadership().await?;
         }
-        if let Some(role) = role {
-            let confirmed = shard.partition.regional.await_majority(shard.rt(), &role, seen.end);
-            Box::pin(confirmed).await.map_err(unavailable)?;
+        if let Some(role) =
+            role.filter(|role| role.mode == millpond_metadata::catalog::regions::Mode::Quorum)
+        {
+            shard.host.await_majority(role.tenure).await.map_err(unavailable)?;
         }
         shard.await_clocks(seen.time).await;
         Ok(self.respond(outcomes, seen.time, None))

@@ -29,7 +29,7 @@ impl Version {
 
     /// Returns the version of a write by `stamp`'s region that has seen both versions.
     ///
-    /// A home region rejects a stale write by storing its own contents again with this version.
+    /// A region reverts a write by storing the earlier contents again with this version.
     #[must_use]
     pub fn overriding(local: Option<&Self>, remote: &Self, stamp: Stamp) -> Self {
         let seen = local.map_or_else(|| remote.vector.clone(), |it| it.vector.join(&remote.vector));

@@ -213,6 +213,7 @@ impl Settings {
             documents: self.documents,
             verify_every: self.verify_every,
             region_delay: self.region_delay,
+            region_journal_bytes_max: None,
             release: self.release,
             trust_clock: self.trust_clock,
             connections_max: CONNECTIONS_PER_CORE_MAX,

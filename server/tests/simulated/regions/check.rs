@@ -96,6 +96,18 @@ impl State {
         for conflict in self.collection(CONFLICTS) {
             let field = |outer, inner| conflict.get(outer)?.as_document()?.get(inner);
             lost.extend(field("record", "key").map(|key| (0, id_in(key.as_binary().unwrap()))));
+            let items = |name| {
+                let all = conflict.get(name).and_then(|it| it.as_array()).into_iter().flatten();
+                all.map(|it| it.as_document().unwrap())
+            };
+            for record in items("records") {
+                lost.insert((0, id_in(record.get("key").unwrap().as_binary().unwrap())));
+            }
+            for change in items("changes") {
+                let key = change.get("key").unwrap().as_i32().unwrap() as u32;
+                let after = change.get("after").and_then(|it| it.as_document());
+                lost.extend(after.into_iter().flat_map(ids_in).map(|id| (key, id)));
+            }
             let is_ruled = has_rule && text(conflict, "kind") == "concurrent";
             for side in ["loser"].into_iter().chain(is_ruled.then_some("winner")) {
                 if let Some(document) = field(side, "document").and_then(|it| it.as_document()) {
@@ -132,19 +144,25 @@ impl World {
         self.in_region(region, "the state is read", |core| State::read(core, self.plan().regions))
     }
 
+    /// Fails if a home is moving, or a region lacks a change of another.
+    pub(super) fn check_idle(&self) -> Result<(), String> {
+        self.unsettled().pop().map_or(Ok(()), Err)?;
+        for region in 0..self.plan().regions {
+            let status = async |core: SimCore| Regions::of(&core).status().await;
+            for (name, it) in self.in_region(region, "the status is read", status).streams {
+                if it.problem.is_some() || it.lag.values().any(|lag| lag.records > 0) {
+                    return Err(format!("{name} in {region}: {it:?}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until no region lacks a change of another, and all have the same state.
     pub(super) fn converge(&self) -> State {
         let regions = 0..self.plan().regions;
         self.until("the regions are equal", || {
-            self.unsettled().pop().map_or(Ok(()), Err)?;
-            for region in regions.clone() {
-                let status = async |core: SimCore| Regions::of(&core).status().await;
-                for (name, it) in self.in_region(region, "the status is read", status).streams {
-                    if it.problem.is_some() || it.lag.values().any(|lag| lag.records > 0) {
-                        return Err(format!("{name} in {region}: {it:?}"));
-                    }
-                }
-            }
+            self.check_idle()?;
             let first = self.state_of(0);
             for region in regions.clone().skip(1) {
                 let compared = first.compare(&self.state_of(region));
@@ -220,6 +238,7 @@ impl World {
             assert!(is_concurrent || self.workload.was_lost.get(), "without a loss: {conflict:?}");
             mark(match conflict.get("record") {
                 _ if is_concurrent => "concurrent changes",
+                _ if text(conflict, "kind") == "transaction" => "unreplicated transactions",
                 Some(_) => "unreplicated records",
                 None => "unreplicated changes",
             });
@@ -239,12 +258,15 @@ fn check_offsets(state: &State, history: &History, map: &RegionMap) {
         let number = map.streams[it.subject.name].fold(it.keys[0], it.region);
         Some((((it.subject.name, number), it.offset?), *id))
     });
-    let mut all = state.records.clone();
+    let (mut all, mut lost) = (state.records.clone(), state.lost(false));
+    lost.retain(|(_, id)| history.transactional.contains(id));
     for (at, id) in acknowledged.chain(history.seen.clone()) {
         assert_eq!(*all.entry(at).or_insert(id), id, "two records at {at:?}");
         let (((topic, number), offset), is_kept) = (at, state.records.contains_key(&at));
         let mut gaps = map.streams[topic].gaps.get(&number).into_iter().flatten();
-        assert!(is_kept != gaps.any(|gap| gap.contains(&offset)), "{at:?} is kept: {is_kept}");
+        // A transaction that the failover has aborted may have begun before the gap.
+        let is_skipped = gaps.any(|gap| gap.contains(&offset)) || lost.contains(&(0, id));
+        assert!(is_kept != is_skipped, "{at:?} is kept: {is_kept}");
     }
     for (region, consumed) in &history.consumers {
         for ((part, offset), id) in &state.records {

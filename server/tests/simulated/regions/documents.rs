@@ -28,20 +28,30 @@ pub(super) fn ids_in(document: DocumentRef<'_>) -> Vec<u64> {
 
 /// Returns the documents that match a filter, in the order of their `_id`s.
 pub(super) async fn find(core: SimCore, name: &str, filter: Document) -> Option<Vec<Document>> {
+    read(core, name, filter, ReadConcern::Linearizable).await
+}
+
+/// The same with any read concern.
+pub(super) async fn read(
+    core: SimCore,
+    name: &str,
+    filter: Document,
+    concern: ReadConcern,
+) -> Option<Vec<Document>> {
     let (caller, find) = (caller_at(&core, None), Find { filter, ..Find::default() });
     let (documents, find) = (core.documents(&caller), Find { sort: doc! {"_id": 1}, ..find });
-    let options = ReadOptions { concern: ReadConcern::Linearizable, ..ReadOptions::default() };
+    let options = ReadOptions { concern, ..ReadOptions::default() };
     let query = documents.queries().find(&namespace(name), &find, &options).await.ok()?;
     let all = CursorOptions { batch_size: Some(1 << 20), ..CursorOptions::default() };
     Some(documents.queries().open(query, all).await.ok()?.documents)
 }
 
-fn caller_at(core: &SimCore, session: Option<[u8; 16]>) -> Caller {
+pub(super) fn caller_at(core: &SimCore, session: Option<[u8; 16]>) -> Caller {
     let deadline = Some(core.rt.mono() + PATIENCE.as_nanos() as u64);
     Caller { session, deadline, ..Caller::default() }
 }
 
-fn update(filter: Document, update: Document, upsert: bool) -> Statement {
+pub(super) fn update(filter: Document, update: Document, upsert: bool) -> Statement {
     let (update, array_filters) = (update.into(), Vec::new());
     Modify::new(filter, Action::Update { update, array_filters, constants: None, upsert }).into()
 }
@@ -64,7 +74,7 @@ impl Client {
                 (0, Content::Sums) => self.pull(subject).await,
                 // Half of the documents keep all their ids.
                 (0, _) => self.delete(subject, key / 2).await,
-                (1, _) if subject.mode != Mode::Quorum => self.add_to_two(subject, key).await,
+                (1, _) => self.add_to_two(subject, key).await,
                 _ => self.add(subject, key).await,
             }
         })

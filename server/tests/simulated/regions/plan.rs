@@ -47,6 +47,8 @@ pub(super) enum Step {
     Crash(u8),
     /// Kills their processes.
     Kill(u8),
+    /// Stops them for a time.
+    Pause(u8, Duration),
     /// Moves the clocks of a region by so many milliseconds.
     JumpClocks(u8, i64),
     /// A fault of single nodes.

@@ -65,6 +65,13 @@ impl World {
         Duration::from_nanos(timed.unwrap())
     }
 
+    /// Returns the bytes that the running nodes of a region have received from the others.
+    fn received_in(&self, region: u8) -> usize {
+        let cores = self.workload.cores_of(region).into_iter();
+        let metrics = cores.flat_map(|it| Regions::of(&it).metrics().regions);
+        metrics.map(|it| it.received_bytes as usize).sum()
+    }
+
     /// Runs a request of a client in a region until it has a result.
     pub(super) fn finish<T: 'static>(
         &self,
@@ -146,16 +153,28 @@ fn lost_home_is_replaced_in_seconds_and_returns_without_a_full_copy() {
 
     world.perform(&Step::Return);
     world.converge();
-    let metrics =
-        world.workload.cores_of(0).into_iter().flat_map(|it| Regions::of(&it).metrics().regions);
-    let received = metrics.map(|it| it.received_bytes as usize).sum::<usize>();
+    let received = world.received_in(0);
     let history = subjects.len() * HISTORY_WRITES * HISTORY_BYTES;
     println!("recovery point {point:?}, recovery time {time:?}");
     println!("missed {missed} bytes after a history of {history}, and received {received}");
     assert!(point <= Duration::from_millis(250) && time <= Duration::from_secs(5));
-    // A collection's changes arrive from both other regions.
-    assert!((missed..3 * missed).contains(&received) && received < history / 4);
+    assert!((missed..history / 4).contains(&received));
     world.check();
+}
+
+#[test]
+fn change_is_sent_once_to_each_region() {
+    let world = World::replicated(&Plan { pause: Duration::from_millis(20), ..Plan::calm(1) });
+    let mut before = [0, 1, 2].map(|region| world.received_in(region));
+    for subject in SUBJECTS {
+        world.latency(subject, HISTORY_BYTES, HISTORY_WRITES);
+        world.converge();
+        let after = [0, 1, 2].map(|region| world.received_in(region));
+        let copies =
+            [0, 1, 2].map(|it| (after[it] - before[it]) / (HISTORY_BYTES * HISTORY_WRITES));
+        assert_eq!(copies, [0, 1, 1], "{subject:?}");
+        before = after;
+    }
 }
 
 #[test]
@@ -252,11 +271,11 @@ fn switchover_waits_for_a_lost_home_that_has_the_only_copy() {
     world.perform(&Step::Isolate(0));
     world.until("the home is lost", || {
         let map = world.map_in(1);
-        (map.streams.contains_key("home") && !map.is_live(0)).then_some(()).ok_or(map)
+        (map.streams.contains_key("home") && !map.is_live(0)).then_some(()).ok_or(map.version)
     });
     world.perform(&Step::Switchover { at: 1, topic: Some("home"), to: 1 });
     world.nodes.run_for(Duration::from_secs(10));
-    assert_eq!(world.map_in(1).streams["home"].moving_from, Some(0));
+    assert_eq!(world.map_in(1).streams["home"].home, 0);
     world.perform(&Step::Return);
     world.await_home("home", 1);
     assert_eq!([1, 2].map(|sequence| world.send_in_sequence(1, "home", sequence)), [1, 2]);

@@ -28,6 +28,7 @@ impl Client {
             self.mark("transactions of producers");
             (write.verdict, write.offset) = (self.acknowledged(), offset);
         }
+        self.workload.history.borrow_mut().transactional.insert(id);
         self.record(id, write);
     }
 

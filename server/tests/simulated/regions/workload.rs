@@ -49,6 +49,8 @@ pub(super) struct History {
     pub(super) writes: BTreeMap<u64, Attempted>,
     /// The acknowledged ids of each region's Kafka producer for a topic, in the order of sending.
     pub(super) ordered: BTreeMap<(u8, &'static str), Vec<u64>>,
+    /// The ids of the records that a producer has written in a transaction.
+    pub(super) transactional: BTreeSet<u64>,
     /// The `_id`s and ids that a delete or a `$pull` has, or may have, removed.
     pub(super) removed: BTreeMap<(u32, u64), Verdict>,
     /// The id that any consumer has read at an offset.

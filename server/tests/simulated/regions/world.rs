@@ -108,6 +108,15 @@ impl Wait for World {
 impl World {
     /// Starts all clusters, makes regions of the founders, and creates the topics in the origin.
     pub(super) fn start(plan: &Plan) -> Self {
+        let this = Self::empty(plan);
+        for subject in SUBJECTS {
+            this.in_region(plan.origin, subject.name, |core| create(core, subject, plan.clone()));
+        }
+        this
+    }
+
+    /// The same without topics.
+    pub(super) fn empty(plan: &Plan) -> Self {
         let schedule = Schedule {
             seed: plan.seed,
             nodes: (0..plan.regions).flat_map(|region| plan.nodes_of(region)).collect(),
@@ -139,7 +148,8 @@ impl World {
         this.nodes.run_for(BOOTSTRAP);
         this.spawn(0, |client| async move {
             let knows_loss = |(_, core): &(NodeId, SimCore)| {
-                core.catalog.borrow().regions().map.regions.values().any(|it| it.is_lost)
+                let catalog = core.catalog.borrow();
+                catalog.regions().map.journals.values().any(|it| !it.voided.is_empty())
             };
             while !client.workload.cores.all().iter().any(knows_loss) {
                 client.rt.sleep(WATCH).await;
@@ -147,9 +157,6 @@ impl World {
             client.workload.was_lost.set(true);
         });
         (0..plan.founders).for_each(|region| this.command(0, &this.addition_of(region)));
-        for subject in SUBJECTS {
-            this.in_region(plan.origin, subject.name, |core| create(core, subject, plan.clone()));
-        }
         this
     }
 
@@ -253,7 +260,8 @@ impl World {
     pub(super) fn await_seeded(&self) {
         self.until("all topics are seeded", || {
             let streams = self.map_in(self.plan().origin).streams;
-            streams.into_iter().find(|(_, it)| !it.is_seeded).map_or(Ok(()), |(name, _)| Err(name))
+            let lacking = streams.into_iter().find(|(_, it)| !it.lacking.is_empty());
+            lacking.map_or(Ok(()), |(name, _)| Err(name))
         });
     }
 
@@ -328,6 +336,12 @@ impl World {
                 on_nodes(region, &Fault::Crash);
             }
             Step::Kill(region) => on_nodes(region, &Fault::Kill),
+            Step::Pause(region, time) => {
+                nodes.history.mark("regions paused");
+                (0..plan.cores).for_each(|core| {
+                    on_nodes(region, &|node| Fault::Pause(node, CoreId(core), time))
+                });
+            }
             Step::JumpClocks(region, ms) => on_nodes(region, &|node| Fault::JumpClock(node, ms)),
             Step::Node(ref fault) => nodes.perform(fault),
             Step::AwaitMove => self.await_move(),
@@ -379,16 +393,18 @@ impl World {
         });
     }
 
-    /// Returns the regions that are lost and the topics that are moving or settling, in any
+    /// Returns the regions that are lost or reverting and the topics that are moving or being copied, in any
     /// region's map.
     pub(super) fn unsettled(&self) -> Vec<String> {
         let mut all = Vec::new();
         for region in 0..self.plan().regions {
-            let RegionMap { regions, streams, version, .. } = self.map_in(region);
-            let lost = regions.into_values().filter(|it| it.is_lost).map(|it| it.name);
+            let map = self.map_in(region);
+            let RegionMap { regions, streams, version, .. } = map.clone();
+            let lost = regions.into_iter().filter(|(id, it)| it.is_lost || map.must_revert(*id));
+            let lost = lost.map(|(_, it)| it.name);
             let moving = streams
                 .into_iter()
-                .filter(|(_, it)| it.moving_from.is_some() || !it.unsettled.is_empty());
+                .filter(|(_, it)| it.moving_from.is_some() || !it.lacking.is_empty());
             let names = lost.chain(moving.map(|(name, it)| format!("{name} to {}", it.home)));
             all.extend(names.map(|name| format!("{name} in map {version} of {region}")));
         }

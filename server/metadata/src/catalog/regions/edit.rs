@@ -1,21 +1,17 @@
 //! The changes of the region map. Each can be repeated after an unknown outcome.
 
 use super::map::{
-    Definition, GAP_OFFSETS_MIN, Mode, REGIONS_MAX, Region, RegionId, RegionMap, Stream,
+    Definition, Lack, Mode, REGIONS_MAX, Refusal, Region, RegionId, RegionMap, Rule, Stream,
+    journal_name, journal_owner,
 };
+use super::moves::Takeover;
 use crate::catalog::PARTITIONS_PER_TOPIC_MAX;
-use std::{collections::BTreeSet, ops::Range};
 
 /// Maximum size of the map after an addition. A record of the catalog holds two maps, and failovers
 /// must still fit.
 const MAP_BYTES_MAX: usize = 256 << 10;
 const NAME_BYTES_MAX: usize = 63;
 const ADDRESSES_MAX: usize = 16;
-
-/// Why a change of the regions is not possible.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Refusal(pub String);
 
 /// A change of the [`RegionMap`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,22 +28,34 @@ pub enum Edit {
     Unreplicate(u64),
     /// Replaces the definition of a stream, if this region is still its home.
     Redefine(u64, RegionId, Definition),
-    /// Notes that a majority of this many regions has the history of a stream.
-    Seeded(u64, usize),
-    /// Notes that a region has caught up with the home that a stream has in this epoch.
-    Settled(u64, u32, RegionId),
-    /// Moves the home of a stream.
-    Move(u64, RegionId),
-    /// Ends the move of a stream: its new home accepts writes.
-    Open {
-        /// The id of the stream.
-        stream: u64,
-        /// The epoch of the move.
-        epoch: u32,
-        /// The partitions of which the former home may have further writes, each with the end
-        /// that it has at the new home.
-        cuts: Vec<(u32, u64)>,
-    },
+    /// Adds a pattern, or changes its mode and policy.
+    AddRule(String, Rule),
+    /// Removes a pattern.
+    RemoveRule(String),
+    /// Ends the replication of the stream with this id, and makes each region delete its copy.
+    Delete(u64),
+    /// Notes that a region knows of the deletion of a stream.
+    Deleted(u64, RegionId),
+    /// Changes the mode of a stream between home and quorum, or the policy of an active one.
+    SetMode(u64, Mode, Vec<u8>),
+    /// Notes that a region has finished a stage of copying the history of a stream.
+    Copied(u64, RegionId, Lack),
+    /// Notes that a region cannot create its copy of a stream, and so misses changes.
+    Lacks(u64, RegionId),
+    /// Stops keeping the journal of the first region for the second, which is lost.
+    Drop(RegionId, RegionId),
+    /// Keeps all journals for a region again.
+    Rejoin(RegionId),
+    /// Moves the home of a [group](RegionMap::group).
+    Move(String, RegionId),
+    /// Ends moves: the new home accepts writes.
+    Open(Takeover),
+    /// Begins a failover of a region that is not lost.
+    Resign(RegionId),
+    /// Ends the failover of a region, whose journal is at this epoch.
+    Close(u32, Takeover),
+    /// Notes that a region has reverted what a failover has left behind in this tenure.
+    Reverted(RegionId, u32),
 }
 
 impl Region {
@@ -72,8 +80,11 @@ impl RegionMap {
         for edit in edits {
             next.apply(edit)?;
         }
-        next.fail_over();
-        let is_addition = |edit: &Edit| matches!(edit, Edit::Replicate(..) | Edit::Redefine(..));
+        next.add_journals();
+        next.replace_lost_homes();
+        next.deleted.retain(|_, pending| !pending.is_empty());
+        let is_addition =
+            |it: &Edit| matches!(it, Edit::Replicate(..) | Edit::Redefine(..) | Edit::AddRule(..));
         if edits.iter().any(is_addition) && super::encode(&next).len() > MAP_BYTES_MAX {
             let limit = format!("more than {MAP_BYTES_MAX} bytes");
             return Err(Refusal(format!("the replicated topics' definitions would take {limit}")));
@@ -84,19 +95,12 @@ impl RegionMap {
     fn apply(&mut self, edit: &Edit) -> Result<(), Refusal> {
         match edit {
             Edit::Add(region) => self.add(region)?,
-            Edit::Remove(id) => {
-                if self.regions.remove(id).is_some() {
-                    for stream in self.streams.values_mut() {
-                        stream.is_seeded = false;
-                        stream.unsettled.remove(id);
-                    }
-                }
-                if self.regions.is_empty() {
-                    self.streams.clear();
-                }
-            }
+            Edit::Remove(id) => self.remove(*id),
             Edit::SetLost(id, is_lost) => {
                 self.regions.entry(*id).and_modify(|region| region.is_lost = *is_lost);
+                if !is_lost {
+                    self.cancel_failover(*id);
+                }
             }
             Edit::Replicate(name, stream) => self.replicate(name, stream)?,
             Edit::Unreplicate(id) => self.streams.retain(|_, stream| stream.id != *id),
@@ -105,39 +109,112 @@ impl RegionMap {
                     stream.definition = definition.clone();
                 }
             }
-            Edit::Seeded(id, regions) => {
-                let is_current = *regions == self.regions.len();
-                self.stream_mut(*id).into_iter().for_each(|it| it.is_seeded |= is_current);
-            }
-            Edit::Settled(id, epoch, region) => {
-                if let Some(stream) = self.stream_mut(*id).filter(|it| it.epoch == *epoch) {
-                    stream.unsettled.remove(region);
+            Edit::AddRule(pattern, rule) => self.add_rule(pattern, rule)?,
+            Edit::RemoveRule(pattern) => _ = self.rules.remove(pattern),
+            Edit::Delete(id) => {
+                if self.streams.extract_if(.., |_, stream| stream.id == *id).count() > 0 {
+                    self.deleted.insert(*id, self.regions.keys().copied().collect());
                 }
             }
-            Edit::Move(id, to)
-                if self.streams.values().any(|it| it.id == *id && it.unsettled.contains(to)) =>
-            {
-                let to = self.name_of(*to);
-                return Err(Refusal(format!("the region {to} has not caught up since a failover")));
+            Edit::Deleted(id, region) => _ = self.deleted.get_mut(id).map(|it| it.remove(region)),
+            Edit::SetMode(id, mode, policy) => {
+                let keeps_writers =
+                    |it: &&mut Stream| it.author().is_none() == (*mode == Mode::Active);
+                if let Some(stream) = self.stream_mut(*id).filter(keeps_writers) {
+                    (stream.mode, stream.policy) = (*mode, policy.clone());
+                }
             }
-            Edit::Move(_, to) if !self.is_live(*to) => {
-                return Err(Refusal(format!("the region {} is lost", self.name_of(*to))));
-            }
-            Edit::Move(id, to) => self.stream_mut(*id).into_iter().for_each(|it| it.move_to(*to)),
-            Edit::Open { stream, epoch, cuts } => {
-                let regions = self.regions.keys().copied().collect();
-                if let Some(stream) = self.stream_mut(*stream).filter(|it| it.epoch == *epoch)
-                    && stream.moving_from.take().is_some()
-                {
-                    stream.cut(cuts, regions);
+            Edit::Copied(id, region, stage) => self.note_copied(*id, *region, *stage),
+            Edit::Lacks(id, region) => _ = self.stream_mut(*id).map(|it| it.lack_in([*region])),
+            Edit::Drop(owner, region) => self.drop_reader(*owner, *region),
+            Edit::Rejoin(id) => self.journals.values_mut().for_each(|it| _ = it.dropped.remove(id)),
+            Edit::Move(group, to) => self.move_group(group, *to)?,
+            Edit::Open(takeover) => self.open(takeover),
+            Edit::Resign(id) => self.begin_failover(*id),
+            Edit::Close(epoch, takeover) => self.close(*epoch, takeover),
+            Edit::Reverted(id, tenure) => {
+                let is_due = self.must_revert(*id) && self.tenure(*id) == *tenure;
+                if let Some(journal) = self.journals.get_mut(id).filter(|_| is_due) {
+                    journal.voided.clear();
+                    journal.tenure += 1;
                 }
             }
         }
         Ok(())
     }
 
-    fn stream_mut(&mut self, id: u64) -> Option<&mut Stream> {
+    pub(super) fn stream_mut(&mut self, id: u64) -> Option<&mut Stream> {
         self.streams.values_mut().find(|stream| stream.id == id)
+    }
+
+    /// Returns the streams whose writes travel in a journal.
+    pub(super) fn homed_mut(&mut self) -> impl Iterator<Item = (&String, &mut Stream)> {
+        let all = self.streams.iter_mut();
+        all.filter(|(name, it)| it.mode != Mode::Active && journal_owner(name).is_none())
+    }
+
+    /// Gives each region a journal. The copies of a release that had none are then incomplete.
+    fn add_journals(&mut self) {
+        let (had_none, regions) = (self.journals.is_empty(), self.regions.clone());
+        for id in regions.keys() {
+            self.journals.entry(*id).or_default();
+            self.streams.entry(journal_name(*id)).or_insert_with(|| Stream::journal(self.id, *id));
+        }
+        for (_, stream) in self.homed_mut().filter(|_| had_none) {
+            stream.cancel_move();
+            stream.lack_in(regions.keys().copied());
+        }
+    }
+
+    fn remove(&mut self, id: RegionId) {
+        if self.regions.remove(&id).is_none() {
+            return;
+        }
+        self.streams.values_mut().for_each(|stream| _ = stream.lacking.remove(&id));
+        self.journals.values_mut().for_each(|journal| _ = journal.dropped.remove(&id));
+        self.deleted.values_mut().for_each(|pending| _ = pending.remove(&id));
+        if self.regions.is_empty() {
+            *self = Self { id: self.id, version: self.version, ..Self::default() };
+        }
+    }
+
+    fn note_copied(&mut self, id: u64, region: RegionId, stage: Lack) {
+        let is_dropped = self.journals.values().any(|it| it.dropped.contains(&region));
+        let is_current = |it: &&mut Stream| it.lacking.get(&region) == Some(&stage) && !is_dropped;
+        if let Some(stream) = self.stream_mut(id).filter(is_current) {
+            match stage {
+                Lack::Copying => stream.lacking.insert(region, Lack::Joining),
+                Lack::Joining => stream.lacking.remove(&region),
+            };
+        }
+    }
+
+    fn drop_reader(&mut self, owner: RegionId, region: RegionId) {
+        let is_lost = self.regions.get(&region).is_some_and(|it| it.is_lost);
+        if let Some(journal) = self.journals.get_mut(&owner).filter(|_| is_lost) {
+            journal.dropped.insert(region);
+            self.homed_mut().for_each(|(_, stream)| stream.lack_in([region]));
+        }
+    }
+
+    /// Adds a pattern. The streams that it covers join it, if they have its home.
+    fn add_rule(&mut self, pattern: &str, rule: &Rule) -> Result<(), Refusal> {
+        let home = self.rules.get(pattern).map_or(rule.home, |known| known.home);
+        self.rules.insert(pattern.to_owned(), Rule { home, ..rule.clone() });
+        let covers = |name: &str| self.rule_for(name).is_some_and(|(it, _)| it == pattern);
+        let leaders = self.topics().filter(|(name, it)| it.follows.is_none() && covers(name));
+        for leader in Vec::from_iter(leaders.map(|(name, _)| name.clone())) {
+            if !self.streams[&leader].is_open_in(home) && rule.mode != Mode::Active {
+                let home = self.name_of(home);
+                return Err(Refusal(format!("{leader} is replicated, but its home is not {home}")));
+            }
+            for (name, stream) in &mut self.streams {
+                if stream.group(name) == leader {
+                    stream.follows = Some(pattern.to_owned());
+                }
+            }
+        }
+        Ok(())
     }
 
     fn add(&mut self, new: &Region) -> Result<(), Refusal> {
@@ -160,10 +237,9 @@ impl RegionMap {
         self.next_region += 1;
         self.regions.insert(id, new.clone());
         for (name, stream) in &mut self.streams {
-            stream.is_seeded = false;
-            stream.unsettled.extend((stream.failover_epoch > 0).then_some(id));
             stream.add_lanes(name, [id])?;
         }
+        self.homed_mut().for_each(|(_, stream)| stream.lack_in([id]));
         Ok(())
     }
 
@@ -174,48 +250,32 @@ impl RegionMap {
             None => {}
         }
         let mut stream = new.clone();
-        stream.add_lanes(name, self.regions.keys().copied().filter(|id| *id != new.origin))?;
-        self.streams.insert(name.to_owned(), stream);
-        Ok(())
-    }
-
-    /// Moves the homes of removed and lost regions to the first live one that is settled.
-    fn fail_over(&mut self) {
-        let live = self.regions.iter().filter(|(_, it)| !it.is_lost).map(|(id, _)| *id);
-        for stream in self.streams.values_mut() {
-            let home = self.regions.get(&stream.home);
-            if home.is_none() && self.regions.keys().all(|id| stream.unsettled.contains(id)) {
-                // No region is left that knows what the last failover has kept.
-                (stream.failover_epoch, stream.unsettled) = (0, BTreeSet::new());
-            }
-            if home.is_none_or(|home| home.is_lost && stream.is_seeded)
-                && let Some(heir) = live.clone().find(|id| !stream.unsettled.contains(id))
-            {
-                stream.move_to(heir);
+        if let Some(key) = &new.follows {
+            let member = self.group(key).next().map(|(_, it)| (it.home, it.moving_from));
+            let home = member.or(self.rules.get(key).map(|rule| (rule.home, None)));
+            if home != Some((new.home, None)) {
+                // Its proposer tries again, with the home of that time.
+                return Ok(());
             }
         }
+        stream.add_lanes(name, self.regions.keys().copied().filter(|id| *id != new.origin))?;
+        if stream.author().is_some() {
+            let is_dropped =
+                |id: &RegionId| self.journals.values().any(|it| it.dropped.contains(id));
+            let has_history = stream.opening.starts.is_empty();
+            stream.lack_in(self.regions.keys().copied().filter(|id| has_history || is_dropped(id)));
+        }
+        self.streams.insert(name.to_owned(), stream);
+        Ok(())
     }
 }
 
 impl Stream {
-    /// Voids what the former home has written beyond these ends of the new home's partitions.
-    fn cut(&mut self, ends: &[(u32, u64)], mut regions: BTreeSet<RegionId>) {
-        if self.definition.collection.is_none() {
-            for (partition, end) in ends {
-                add_gap(self.gaps.entry(*partition).or_default(), *end);
-            }
-        } else if !ends.is_empty() {
-            regions.remove(&self.home);
-            (self.failover_epoch, self.unsettled) = (self.epoch, regions);
-        }
-    }
-
-    fn move_to(&mut self, to: RegionId) {
-        if self.home != to && self.mode != Mode::Active {
-            self.epoch = self.epoch.saturating_add(1);
-            self.moving_from.get_or_insert(self.home);
-        }
-        self.home = to;
+    /// Makes these regions copy the history, except for the one that has written it.
+    fn lack_in(&mut self, regions: impl IntoIterator<Item = RegionId>) {
+        let author = self.author();
+        let others = regions.into_iter().filter(|id| Some(*id) != author);
+        self.lacking.extend(others.map(|id| (id, Lack::Copying)));
     }
 
     /// Gives these regions a lane, if the stream has lanes.
@@ -233,17 +293,4 @@ impl Stream {
         let limit = format!("more than {PARTITIONS_PER_TOPIC_MAX} partitions");
         Err(Refusal(format!("with a lane for each region, {name} would have {limit}")))
     }
-}
-
-/// Skips the offsets from `end` on, up to one that no earlier home has reached.
-///
-/// An offset that is skipped stays so: a region that has passed it could not insert a record there.
-fn add_gap(gaps: &mut Vec<Range<u64>>, end: u64) {
-    let used = gaps.last().map_or(end, |last| last.end.max(end));
-    let next = used.div_ceil(GAP_OFFSETS_MIN).saturating_add(1).saturating_mul(GAP_OFFSETS_MIN);
-    let mut start = end;
-    while let Some(joined) = gaps.pop_if(|last| last.end >= end) {
-        start = start.min(joined.start);
-    }
-    gaps.push(start..next);
 }

@@ -1,6 +1,6 @@
 //! The state that all regions share. Its types are stored and sent as JSON.
 
-use crate::catalog::Topic;
+use crate::catalog::{Topic, TopicSettings};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,11 +16,19 @@ pub const REGIONS_MAX: usize = 8;
 /// partition that no other region has.
 pub const GAP_OFFSETS_MIN: u64 = 10_000_000_000;
 
+/// The start of the names of journals.
+const JOURNAL_PREFIX: &str = "__region_journal_";
+
 /// The number of a region: any `u8`. The number of a removed region is never used again.
 pub type RegionId = u8;
 
 /// For each partition of a plain topic: the offsets that failovers have skipped, ascending.
 pub type Gaps = BTreeMap<u32, Vec<Range<u64>>>;
+
+/// Why a change of the regions is not possible.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Refusal(pub String);
 
 /// The regions, and the topics that they replicate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +43,80 @@ pub struct RegionMap {
     pub regions: BTreeMap<RegionId, Region>,
     /// The replicated topics and collections, by the names of their topics.
     pub streams: BTreeMap<String, Stream>,
+    /// The patterns whose topics are replicated, also those that are created later.
+    #[serde(default)]
+    pub rules: BTreeMap<String, Rule>,
+    /// The state of each region's journal. Its records are in the stream of [`journal_name`].
+    #[serde(default)]
+    pub journals: BTreeMap<RegionId, Journal>,
+    /// The ids of deleted streams, each with the regions that may not know of the deletion.
+    #[serde(default)]
+    pub deleted: BTreeMap<u64, BTreeSet<RegionId>>,
+}
+
+/// How the topics and collections whose names match a pattern are replicated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rule {
+    /// Who writes.
+    pub mode: Mode,
+    /// The [`Stream::policy`] of the collections.
+    #[serde(with = "base64_text")]
+    pub policy: Vec<u8>,
+    /// The home of all of them.
+    pub home: RegionId,
+}
+
+/// The log in which a region sends the others what it has written as a home.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Journal {
+    /// Increases when a failover has cut the journal off, and again when the region has reverted
+    /// its later writes. So a write stays if a majority gets it in the tenure in which it was made.
+    pub tenure: u32,
+    /// From the start of a failover until the region has reverted: the streams that it loses, by id.
+    pub voided: BTreeMap<u64, Opening>,
+    /// The lost regions for which the journal is no longer kept.
+    pub dropped: BTreeSet<RegionId>,
+}
+
+/// When and where a home has begun to write to a stream.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Opening {
+    /// The epoch of the stream at that time.
+    pub epoch: u32,
+    /// The offsets in the home's partitions at which its journal begins. Empty if the others copy
+    /// the history directly, and the journal begins with its first cut.
+    pub starts: Vec<u64>,
+}
+
+/// How far a region is with the history of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Lack {
+    /// It copies the history, and passes over what it cannot apply of the journal.
+    Copying,
+    /// It has nearly all. The journal waits for the rest.
+    Joining,
+}
+
+/// Returns the name of the topic that holds a region's journal.
+#[must_use]
+pub fn journal_name(region: RegionId) -> String {
+    format!("{JOURNAL_PREFIX}{region}")
+}
+
+/// Returns the region whose journal has this name.
+#[must_use]
+pub fn journal_owner(name: &str) -> Option<RegionId> {
+    name.strip_prefix(JOURNAL_PREFIX)?.parse().ok()
+}
+
+/// Whether a name matches a pattern in which `*` stands for any characters.
+#[must_use]
+pub fn matches(pattern: &str, name: &str) -> bool {
+    let Some((first, rest)) = pattern.split_once('*') else { return pattern == name };
+    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let inner = name.strip_prefix(first).and_then(|name| name.strip_suffix(last));
+    let mut parts = middle.split('*');
+    inner.and_then(|it| parts.try_fold(it, |left, part| Some(left.split_once(part)?.1))).is_some()
 }
 
 /// A cluster that replicates with others.
@@ -84,21 +166,23 @@ pub struct Stream {
     pub epoch: u32,
     /// While the home is catching up after a move: the last region that accepted writes.
     pub moving_from: Option<RegionId>,
-    /// Whether a majority of the regions has had the history. Only then is a failover automatic.
-    pub is_seeded: bool,
     /// For a plain topic in [`Mode::Active`]: the writer of each run of
     /// [`Definition::partitions`] partitions.
     pub lanes: Vec<RegionId>,
     /// The offsets that failovers have skipped.
     pub gaps: Gaps,
-    /// For a collection: the epoch that its last failover has begun, or 0. Writes of earlier epochs
-    /// that the new home lacked then are void.
+    /// The pattern or the stream whose home it shares; `None` if that is its own name.
     #[serde(default)]
-    pub failover_epoch: u32,
-    /// The regions that have not caught up since then. They may have void writes, or lack valid
-    /// ones, so none of them becomes the home.
+    pub follows: Option<String>,
+    /// The opening of the last region that has accepted writes.
     #[serde(default)]
-    pub unsettled: BTreeSet<RegionId>,
+    pub opening: Opening,
+    /// For each former home: the offset of its journal before which it has all its writes.
+    #[serde(default)]
+    pub after: BTreeMap<RegionId, u64>,
+    /// The regions that do not have the whole history yet. None of them becomes the home.
+    #[serde(default)]
+    pub lacking: BTreeMap<RegionId, Lack>,
 }
 
 /// The properties of a topic that are equal in all regions.
@@ -160,6 +244,56 @@ impl RegionMap {
     pub fn is_live(&self, id: RegionId) -> bool {
         self.regions.get(&id).is_some_and(|region| !region.is_lost)
     }
+
+    /// Returns the replicated topics and collections: all streams but the journals.
+    pub fn topics(&self) -> impl Iterator<Item = (&String, &Stream)> {
+        self.streams.iter().filter(|(name, _)| journal_owner(name).is_none())
+    }
+
+    /// Returns the streams that share the home of a pattern, or of a stream that follows none.
+    pub fn group<'a>(&'a self, key: &'a str) -> impl Iterator<Item = (&'a String, &'a Stream)> {
+        self.topics().filter(move |(name, stream)| stream.group(name) == key)
+    }
+
+    /// Returns the longest pattern that a name matches, and its rule.
+    #[must_use]
+    pub fn rule_for(&self, name: &str) -> Option<(&String, &Rule)> {
+        let is_internal =
+            ["__", "admin.", "config.", "local."].iter().any(|it| name.starts_with(it));
+        let matching = self.rules.iter().filter(|(pattern, _)| matches(pattern, name));
+        matching.max_by_key(|(pattern, _)| pattern.len()).filter(|_| !is_internal)
+    }
+
+    /// Returns the [`Journal::tenure`] of a region.
+    #[must_use]
+    pub fn tenure(&self, region: RegionId) -> u32 {
+        self.journals.get(&region).map_or(0, |journal| journal.tenure)
+    }
+
+    /// Whether a failover is taking, or has taken, a stream from a region that has yet to revert.
+    #[must_use]
+    pub fn is_voided(&self, region: RegionId, stream: &Stream) -> bool {
+        self.journals.get(&region).is_some_and(|it| it.voided.contains_key(&stream.id))
+    }
+
+    /// Whether the heir of a region is still collecting its journal.
+    #[must_use]
+    pub fn is_failing_over(&self, region: RegionId) -> bool {
+        self.streams.get(&journal_name(region)).is_some_and(|it| it.moving_from.is_some())
+    }
+
+    /// Whether a region has writes that a failover has left behind, and has yet to revert them.
+    #[must_use]
+    pub fn must_revert(&self, region: RegionId) -> bool {
+        let is_voided = self.journals.get(&region).is_some_and(|it| !it.voided.is_empty());
+        is_voided && !self.is_failing_over(region)
+    }
+
+    /// Whether another region than its home has the history of a stream, so that it can fail over.
+    #[must_use]
+    pub fn is_seeded(&self, stream: &Stream) -> bool {
+        stream.lacking.is_empty() || stream.lacking.len() + 1 < self.regions.len()
+    }
 }
 
 impl Stream {
@@ -177,12 +311,40 @@ impl Stream {
             home: origin,
             epoch: u32::from(mode != Mode::Active),
             moving_from: None,
-            is_seeded: false,
             lanes: if has_lanes { vec![origin] } else { Vec::new() },
             gaps: Gaps::new(),
-            failover_epoch: 0,
-            unsettled: BTreeSet::new(),
+            follows: None,
+            opening: Opening { epoch: u32::from(mode != Mode::Active), starts: Vec::new() },
+            after: BTreeMap::new(),
+            lacking: BTreeMap::new(),
         }
+    }
+
+    /// Returns the stream of a region's journal, in the set of regions with the id `map_id`.
+    pub(super) fn journal(map_id: u64, owner: RegionId) -> Self {
+        let settings = TopicSettings::new([("retention.ms", "-1"), ("segment.bytes", "67108864")]);
+        let topic = Topic::new("", true, settings.expect("constants, within their bounds"));
+        let id = map_id.wrapping_add(u64::from(owner) << 8);
+        let stream = Self::new(id, owner, &topic, Mode::Quorum, Vec::new());
+        Self { definition: Definition::of(&topic, 1), ..stream }
+    }
+
+    /// Returns the key of the streams that move together, given the name of this one.
+    #[must_use]
+    pub fn group<'a>(&'a self, name: &'a str) -> &'a str {
+        self.follows.as_deref().unwrap_or(name)
+    }
+
+    /// Returns the last region that has accepted writes; `None` if all do.
+    #[must_use]
+    pub fn author(&self) -> Option<RegionId> {
+        (self.mode != Mode::Active).then(|| self.moving_from.unwrap_or(self.home))
+    }
+
+    /// Whether a region is the home, and accepts writes.
+    #[must_use]
+    pub fn is_open_in(&self, region: RegionId) -> bool {
+        self.author() == Some(region) && self.moving_from.is_none()
     }
 
     /// A number that increases when a move of the home begins, and when it ends.
@@ -241,15 +403,6 @@ impl Definition {
         });
         let settings = shared.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         Self { partitions, settings, collection }
-    }
-}
-
-impl Mode {
-    /// Whether a topic's settings allow this mode. In a compacted topic, a record that a failover
-    /// skips may already have replaced the earlier one of its key.
-    #[must_use]
-    pub fn suits(self, topic: &Topic) -> bool {
-        self == Self::Active || topic.collection.is_some() || !topic.settings.compact
     }
 }
 

@@ -42,7 +42,7 @@ fn learn(catalog: &mut Catalog, cluster: u64, map: &RegionMap) {
 #[test]
 fn acceptor_keeps_its_promise_until_the_version_is_decided() {
     let (base, ballot) = (three(Mode::Home), |round| Ballot { round, random: 0 });
-    let next = edit(&base, Edit::Move(7, 1));
+    let next = edit(&base, Edit::SetLost(2, true));
     let vote = |state: &Regions, step| state.after(2, &Vote { base: base.clone(), step });
     let promised = vote(&Regions::default(), Step::Prepare(ballot(2)));
     assert_eq!((promised.me(), promised.promised), (Some(1), ballot(2)));
@@ -65,43 +65,88 @@ fn region_ignores_the_map_of_other_regions() {
     assert_eq!(learned(&Regions::default(), RegionMap::founded(8, region(1))), Regions::default());
 }
 
+/// Returns the map after the regions 1 and 2 have copied the history of a stream.
+fn seeded(map: &RegionMap, id: u64) -> RegionMap {
+    let stages = [Lack::Copying, Lack::Joining];
+    let edits = [1, 2].map(|region| stages.map(|stage| Edit::Copied(id, region, stage)));
+    map.edited(edits.as_flattened()).expect("it is allowed").expect("it changes the map")
+}
+
+/// Returns the map after the heir of `former` has opened its streams, with partitions that end here.
+fn closed(map: &RegionMap, former: RegionId, end: u64) -> RegionMap {
+    let opening = |it: &Stream| (it.id, Opening { epoch: it.epoch, starts: vec![end; 2] });
+    let streams = map.topics().map(|(_, it)| opening(it)).collect();
+    let epoch = map.streams[&journal_name(former)].epoch;
+    edit(map, Edit::Close(epoch, Takeover { former, applied: 5, streams }))
+}
+
+fn homes(map: &RegionMap) -> Vec<(RegionId, Option<RegionId>)> {
+    map.topics().map(|(_, it)| (it.home, it.moving_from)).collect()
+}
+
 #[test]
 fn lost_home_moves_only_once_the_topic_is_seeded() {
     let lost = edit(&three(Mode::Home), Edit::SetLost(0, true));
-    assert_eq!(lost.streams["t"].home, 0);
-    let stream = &edit(&lost, Edit::Seeded(7, 3)).streams["t"];
-    assert_eq!((stream.home, stream.epoch, stream.moving_from), (1, 2, Some(0)));
+    assert_eq!(homes(&lost), [(0, None)]);
+    assert_eq!(homes(&seeded(&lost, 7)), [(1, Some(0))]);
+}
+
+#[test]
+fn group_fails_over_whole_or_not_at_all() {
+    let rule = Rule { mode: Mode::Home, policy: Vec::new(), home: 0 };
+    let map = edit(&seeded(&three(Mode::Home), 7), Edit::AddRule("t*".into(), rule));
+    let second = Stream { id: 8, follows: Some("t*".into()), ..map.streams["t"].clone() };
+    let lost =
+        edit(&edit(&map, Edit::Replicate("t2".into(), second.into())), Edit::SetLost(0, true));
+    assert_eq!(homes(&lost), [(0, None); 2], "no region has the history of the second");
+    let opened = closed(&seeded(&lost, 8), 0, 9);
+    assert_eq!((homes(&opened), opened.rules["t*"].home), (vec![(1, None); 2], 1));
+}
+
+#[test]
+fn home_that_returns_before_its_heir_opens_loses_nothing() {
+    let lost = edit(&seeded(&three(Mode::Home), 7), Edit::SetLost(0, true));
+    let back = edit(&lost, Edit::SetLost(0, false));
+    assert_eq!((homes(&back), back.tenure(0), back.must_revert(0)), (vec![(0, None)], 0, false));
+    let late = Edit::Close(
+        lost.streams[&journal_name(0)].epoch,
+        Takeover { former: 0, applied: 5, streams: Vec::new() },
+    );
+    assert_eq!(back.edited(&[late]), Ok(None));
 }
 
 #[test]
 fn skipped_offsets_stay_skipped() {
-    let mut map = three(Mode::Home);
-    let mut gaps_after = |to, end| {
-        let moving = edit(&map, Edit::Move(7, to));
-        let epoch = moving.streams["t"].epoch;
-        map = edit(&moving, Edit::Open { stream: 7, epoch, cuts: vec![(0, end)] });
+    let mut map = seeded(&three(Mode::Home), 7);
+    let mut gaps_after = |end| {
+        let former = map.streams["t"].home;
+        map = closed(&edit(&map, Edit::Resign(former)), former, end);
+        map = edit(&map, Edit::Reverted(former, map.tenure(former)));
         Vec::from_iter(map.streams["t"].gaps[&0].iter().map(|gap| (gap.start, gap.end)))
     };
-    assert_eq!(gaps_after(1, 900), [(900, 2 * G)]);
-    assert_eq!(gaps_after(2, 950), [(900, 3 * G)]);
-    assert_eq!(gaps_after(0, 3 * G + 5), [(900, 3 * G), (3 * G + 5, 5 * G)]);
-    assert_eq!(gaps_after(1, 890), [(890, 6 * G)]);
+    assert_eq!(gaps_after(900), [(900, 2 * G)]);
+    assert_eq!(gaps_after(950), [(900, 3 * G)]);
+    assert_eq!(gaps_after(3 * G + 5), [(900, 3 * G), (3 * G + 5, 5 * G)]);
+    assert_eq!(gaps_after(890), [(890, 6 * G)]);
 }
 
 #[test]
-fn only_a_settled_region_becomes_the_home_of_a_collection() {
-    let mut map = edit(&three(Mode::Home), Edit::Seeded(7, 3));
-    let (namespace, options, shard_key) = ("a.t".into(), Vec::new(), Vec::new());
-    let collection = CollectionDefinition { namespace, uuid: [0; 16], options, shard_key };
-    map.streams.get_mut("t").expect("it is replicated").definition.collection = Some(collection);
-    map = edit(&map, Edit::SetLost(0, true));
-    map = edit(&map, Edit::Open { stream: 7, epoch: 2, cuts: vec![(0, 5)] });
-    map = edit(&map, Edit::SetLost(0, false));
-    assert!(map.edited(&[Edit::Move(7, 0)]).is_err());
-    let home_after = |map: &RegionMap, change| edit(map, change).streams["t"].home;
-    assert_eq!(home_after(&map, Edit::SetLost(1, true)), 1);
-    assert_eq!(home_after(&map, Edit::Remove(1)), 0, "a removal leaves no choice");
-    assert_eq!(home_after(&edit(&map, Edit::Settled(7, 2, 2)), Edit::SetLost(1, true)), 2);
+fn former_home_becomes_a_home_only_after_it_has_reverted() {
+    let lost = edit(&seeded(&three(Mode::Home), 7), Edit::SetLost(0, true));
+    let back = edit(&closed(&lost, 0, 9), Edit::SetLost(0, false));
+    assert!(back.edited(&[Edit::Move("t".into(), 0)]).is_err());
+    assert_eq!(homes(&edit(&back, Edit::SetLost(1, true))), [(2, Some(1))]);
+    let reverted = edit(&back, Edit::Reverted(0, 1));
+    assert_eq!(homes(&edit(&reverted, Edit::Move("t".into(), 0))), [(0, Some(1))]);
+}
+
+#[test]
+fn star_stands_for_any_characters() {
+    let fits = |pattern| ["bank.a", "bank.", "bank", "a.bank.a"].map(|name| matches(pattern, name));
+    assert_eq!(fits("bank.*"), [true, true, false, false]);
+    assert_eq!(fits("*a*a"), [true, false, false, true]);
+    assert_eq!(fits("bank"), [false, false, true, false]);
+    assert!(!matches("ab*ba", "aba"));
 }
 
 #[test]
