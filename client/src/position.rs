@@ -1,6 +1,7 @@
 //! Positions in a partition, by offset or by time, where reading starts or ends.
 
 use crate::{admin::OffsetSpec, client::Client, error::Result, isolation::Isolation};
+use millpond_wire::messages::Gap;
 
 /// A position in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,14 +74,21 @@ pub(crate) async fn resolve(
     } else {
         client.admin().list_offsets_by(isolation, topic, &lookups).await?
     };
+    // Only such offsets can follow a gap.
+    let is_large = found.iter().any(|it| it.offset > u32::MAX.into());
+    let described = match is_large && positions.iter().any(|it| matches!(it.1, Position::Last(_))) {
+        true => client.admin().describe_topic(topic).await?.0.partitions,
+        false => Vec::new(),
+    };
     // There is one result for each lookup.
     let mut found = found.into_iter().map(|found| found.offset);
     let mut next = || found.next().unwrap_or_default();
-    let offset = |(_, position): &(u32, Position)| match position {
+    let offset = |(partition, position): &(u32, Position)| match position {
         Position::Offset(offset) => *offset,
         Position::Last(count) => {
-            let earliest = next();
-            next().saturating_sub(*count).max(earliest)
+            let (earliest, gaps) =
+                (next(), described.get(*partition as usize).map(|it| &it.gaps[..]));
+            Gap::step_back(gaps.unwrap_or_default(), next(), *count).max(earliest)
         }
         Position::Earliest | Position::Latest | Position::Time(_) => next(),
     };

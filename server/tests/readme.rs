@@ -1,4 +1,4 @@
-//! The commands of README.md, one after the other in one shell, as a newcomer pastes them.
+//! The commands of README.md and of a guide, one after the other in one shell, as a newcomer pastes them.
 
 use crate::harness::{command::MILLPOND, program::tool, server};
 use std::{
@@ -11,7 +11,7 @@ use std::{
 /// Timeout for all commands together, in seconds.
 const TIMEOUT_SECS: &str = "400";
 /// Ports used in the README. They are remapped relative to the first.
-const PORTS: [u16; 4] = [7400, 7480, 7500, 7600];
+const PORTS: [u16; 5] = [7400, 7480, 7500, 7580, 7600];
 /// From the first port of the README to the last one that is used: HTTP of the third node.
 const PORTS_COUNT: u16 = 281;
 
@@ -39,9 +39,9 @@ fn checkout(dir: &Path) -> PathBuf {
     bin
 }
 
-#[test]
-fn commands_of_the_readme_work_in_order() {
-    let readme = fs::read_to_string(root().join("README.md")).expect("a README");
+/// Runs the commands of a page, with further directories in `PATH`, and checks their output.
+fn run_page(page: &str, programs: &[PathBuf], outputs: &[&str]) {
+    let readme = fs::read_to_string(root().join(page)).expect("the page exists");
     let mut dir = server::directory();
     let bin = checkout(dir.path());
     // The README's ports may be in use by other tests or by a local server.
@@ -50,7 +50,8 @@ fn commands_of_the_readme_work_in_order() {
         text.replace(&port.to_string(), &(first + port - PORTS[0]).to_string())
     };
     let script = PORTS.iter().fold(commands(&readme), moved);
-    let path = format!("{}:{}", bin.display(), std::env::var("PATH").expect("a path"));
+    let first_dirs = String::from_iter(programs.iter().chain([&bin]).map(|it| format!("{}:", it.display())));
+    let path = first_dirs + &std::env::var("PATH").expect("a path");
     let at = |port: u16| format!("127.0.0.1:{port}");
     // Whatever still runs at the end is stopped; `timeout` ends what does not stop.
     let script = format!("trap 'kill $(jobs -p) 2> /dev/null || true; wait' EXIT\n{script}");
@@ -75,15 +76,20 @@ fn commands_of_the_readme_work_in_order() {
         server::keep_and_print_logs(&mut dir);
         panic!("{}\n{out}\n{err}", done.status);
     }
-    let updated = r#"{"_id":1,"item":"apples","count":5}"#;
-    for expected in [
-        "hello\n",
-        "hello from kcat\n",
-        "hello from Python\n",
-        updated,
-        "healthy: 3 node(s)",
-        "hello from r3\n",
-    ] {
+    for expected in outputs {
         assert!(out.contains(expected), "{expected:?} is missing:\n{out}\n{err}");
     }
+}
+
+#[test]
+fn commands_of_the_readme_work_in_order() {
+    let updated = r#"{"_id":1,"item":"apples","count":5}"#;
+    let greetings = ["hello\n", "hello from kcat\n", "hello from Python\n", "hello from r3\n"];
+    run_page("README.md", &[], &[&greetings[..], &[updated, "healthy: 3 node(s)"]].concat());
+}
+
+#[test]
+fn guide_to_the_loss_of_a_region_ends_with_all_transfers() {
+    let programs = [Path::new(MILLPOND).parent().expect("a file").to_owned(), tool("python/bin")];
+    run_page("docs/lose-a-region.md", &programs, &["bob has 110\n", "110 events\n"]);
 }

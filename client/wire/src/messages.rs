@@ -17,6 +17,7 @@ pub use upgrade::{
 };
 
 use prost::Message;
+use std::ops::Range;
 
 /// The request type, encoded in the frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, prost::Enumeration)]
@@ -462,6 +463,39 @@ pub struct PartitionInfo {
     /// The nodes to which its replicas are being moved; empty if there is no move.
     #[prost(uint64, repeated, tag = "9")]
     pub moving_to: Vec<u64>,
+    /// The offsets that failovers between regions have skipped, ascending.
+    #[prost(message, repeated, tag = "10")]
+    pub gaps: Vec<Gap>,
+}
+
+/// Offsets that never have records.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Gap {
+    /// The first.
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    /// The offset after the last.
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+}
+
+impl Gap {
+    /// Returns the number of offsets in a range that are in none of the gaps.
+    #[must_use]
+    pub fn count(gaps: &[Self], Range { start, end }: Range<u64>) -> u64 {
+        let skipped = gaps.iter().map(|gap| gap.end.min(end).saturating_sub(gap.start.max(start)));
+        skipped.fold(end.saturating_sub(start), u64::saturating_sub)
+    }
+
+    /// Returns the offset from which `count` offsets before `end` are in none of the gaps, or 0.
+    #[must_use]
+    pub fn step_back(gaps: &[Self], end: u64, count: u64) -> u64 {
+        let earlier = gaps.iter().rev().filter(|gap| gap.start < end);
+        earlier.fold(end.saturating_sub(count), |from, gap| match gap.end.min(end) {
+            last if from < last => from.saturating_sub(last.saturating_sub(gap.start)),
+            _ => from,
+        })
+    }
 }
 
 /// A setting and its value as text.
@@ -1182,10 +1216,12 @@ pub struct GroupPosition {
     /// The log start offset.
     #[prost(uint64, tag = "2")]
     pub start_offset: u64,
-    /// Offset after the last committed record. The lag is its distance from the group's committed
-    /// offset.
+    /// Offset after the last committed record.
     #[prost(uint64, tag = "3")]
     pub end_offset: u64,
+    /// As in [`PartitionInfo`].
+    #[prost(message, repeated, tag = "4")]
+    pub gaps: Vec<Gap>,
 }
 
 impl GroupPosition {
@@ -1193,7 +1229,7 @@ impl GroupPosition {
     #[must_use]
     pub fn lag(&self) -> u64 {
         let next = self.position.as_ref().map_or(0, |at| at.offset.max(self.start_offset));
-        self.end_offset.saturating_sub(next)
+        Gap::count(&self.gaps, next..self.end_offset)
     }
 }
 

@@ -151,7 +151,8 @@ impl DevCluster {
         let client = Client::builder().bootstrap(&self.listen.to_string()).connect().await?;
         for (index, cluster) in nodes.chunks(self.nodes.into()).enumerate() {
             let ready = cluster.iter().filter_map(|node| node.ready.as_ref());
-            let addresses = Vec::from_iter(ready.map(|it| it.listen).take(REGION_ADDRESSES_MAX));
+            let addresses =
+                Vec::from_iter(ready.map(|it| it.listen.to_string()).take(REGION_ADDRESSES_MAX));
             region::add(&client, &region_name(index), &addresses).await?;
         }
         Ok(())

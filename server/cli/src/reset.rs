@@ -8,7 +8,7 @@ use crate::{
 };
 use clap::Args;
 use millpond_client::Position;
-use millpond_wire::messages::{PartitionInfo, Position as Committed};
+use millpond_wire::messages::{Gap, PartitionInfo, Position as Committed};
 use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -122,7 +122,8 @@ struct OffsetChange {
     /// The committed offset, if there was one.
     before: Option<u64>,
     after: u64,
-    end: u64,
+    /// The lag afterwards.
+    lag: u64,
 }
 
 impl Reset {
@@ -230,12 +231,10 @@ impl Reset {
                 partitions.iter().map(shifted).collect::<Result<_>>()?
             }
         };
-        let moved = |(p, target): (&PartitionInfo, u64)| OffsetChange {
-            topic: topic.name.clone(),
-            partition: p.partition,
-            before: before(p),
-            after: target.clamp(p.start_offset, p.end_offset.max(p.start_offset)),
-            end: p.end_offset,
+        let moved = |(p, target): (&PartitionInfo, u64)| {
+            let after = target.clamp(p.start_offset, p.end_offset.max(p.start_offset));
+            let (topic, lag) = (topic.name.clone(), Gap::count(&p.gaps, after..p.end_offset));
+            OffsetChange { topic, partition: p.partition, before: before(p), after, lag }
         };
         Ok(partitions.into_iter().zip(targets).map(moved).collect())
     }
@@ -248,7 +247,7 @@ impl Reset {
                     "partition": m.partition,
                     "before": m.before,
                     "offset": m.after,
-                    "lag": m.end.saturating_sub(m.after),
+                    "lag": m.lag,
                 })
             };
             let positions: Vec<_> = moved.iter().map(value).collect();
@@ -258,7 +257,7 @@ impl Reset {
         }
         let row = |m: &OffsetChange| {
             let before = m.before.map_or_else(|| "-".to_owned(), |offset| offset.to_string());
-            let lag = m.end.saturating_sub(m.after).to_string();
+            let lag = m.lag.to_string();
             vec![m.topic.clone(), m.partition.to_string(), before, m.after.to_string(), lag]
         };
         out.table(

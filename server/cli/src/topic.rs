@@ -12,7 +12,7 @@ use clap::{Args, Subcommand};
 use millpond_client::Code;
 use millpond_metadata::catalog::settings::{SPECS, Values};
 use millpond_wire::messages::{
-    AlterTopic, CreateTopic, Endpoint, PartitionInfo, Setting, TopicInfo,
+    AlterTopic, CreateTopic, Endpoint, Gap, PartitionInfo, Setting, TopicInfo,
 };
 use serde_json::{Value, json};
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -289,7 +289,7 @@ fn nodes(p: &PartitionInfo) -> String {
 
 fn describe(topic: &TopicInfo, endpoints: &[Endpoint], out: &mut Out) -> Result {
     let records: u64 =
-        topic.partitions.iter().map(|p| p.end_offset - p.start_offset.min(p.end_offset)).sum();
+        topic.partitions.iter().map(|p| Gap::count(&p.gaps, p.start_offset..p.end_offset)).sum();
     let bytes: u64 = topic.partitions.iter().map(|p| p.bytes).sum();
     out.line(format!(
         "{}: {} partition(s), about {} records, {} on disk, id {}{}\n",

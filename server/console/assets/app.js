@@ -12,6 +12,7 @@ import { Groups } from "./pages/groups.js";
 import { Migrations } from "./pages/migrations.js";
 import { Overview } from "./pages/overview.js";
 import { Projections } from "./pages/projections.js";
+import { Regions } from "./pages/regions.js";
 import { SlowQueries } from "./pages/slow.js";
 import { Topics } from "./pages/topics.js";
 import { Transactions } from "./pages/transactions.js";
@@ -27,6 +28,7 @@ const PAGES = [
   ["projections", "Projections", Projections],
   ["slow", "Slow queries", SlowQueries],
   ["cluster", "Cluster", Cluster],
+  ["regions", "Regions", Regions],
   ["balancer", "Balancer", Balancer],
   ["backups", "Backups", Backups],
   ["migrations", "Migrations", Migrations],

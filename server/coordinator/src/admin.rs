@@ -40,7 +40,7 @@ impl Coordinator {
             return Err(Refused::UnknownGroup { group: request.group.clone() });
         }
         let position =
-            |p: Position| GroupPosition { position: Some(p), start_offset: 0, end_offset: 0 };
+            |p: Position| GroupPosition { position: Some(p), ..GroupPosition::default() };
         let members = classic
             .iter()
             .flat_map(|g| g.infos())

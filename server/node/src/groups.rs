@@ -191,6 +191,9 @@ impl Core {
         {
             if let Ok(Bounds { start, end, .. }) = bounds {
                 (at.start_offset, at.end_offset) = (start, end);
+                let millpond_wire::messages::Position { topic, partition, .. } =
+                    &at.position.clone().unwrap_or_default();
+                at.gaps = self.catalog.borrow().listed_gaps(topic, *partition);
             }
         }
         Ok(reply)

@@ -36,6 +36,7 @@ pub mod core;
 mod disk;
 mod groups;
 mod health;
+pub mod hosts;
 pub mod import;
 mod internal_topic;
 mod leader_updates;

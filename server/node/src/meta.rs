@@ -15,8 +15,9 @@ use millpond_log::DiskUse;
 use millpond_metadata::{
     catalog::Balancing,
     catalog::{
-        AccountChange, BackupChange, CatalogError, CollectionChange, LogDirId, META_GROUP, Node,
-        NodeState, Plan, Rename, Replica, ShardChange, ShardStep, Topic, regions::Vote,
+        AccessChange, AccountChange, BackupChange, CatalogError, CollectionChange, LogDirId,
+        META_GROUP, Node, NodeState, Plan, Rename, Replica, ShardChange, ShardStep, Topic,
+        regions::Vote,
     },
 };
 use millpond_partition::{
@@ -61,6 +62,8 @@ pub enum Change {
     Account(AccountChange),
     /// Add and remove ACLs.
     Acls(AlterAcls),
+    /// Take over the users and ACLs of other regions.
+    Access(AccessChange),
     /// Register a new node, or update the address of the node with the given id.
     Node(Option<u64>, Node),
     /// Register a node as the replacement of a lost one.
@@ -245,6 +248,7 @@ impl Core {
             Change::User(c) => catalog.plan_user(c),
             Change::Account(c) => catalog.plan_account(c),
             Change::Acls(c) => catalog.plan_acls(c),
+            Change::Access(c) => return catalog.plan_access(c),
             Change::Node(id, at) => catalog.plan_node(*id, at.clone()).map(|(id, plan)| {
                 done.node = id;
                 plan
@@ -270,7 +274,7 @@ impl Core {
         if matches!(change, Change::Alter(_) | Change::Delete(_) | Change::Collection(_)) {
             catalog.check_replicated(&plan)?;
         }
-        Ok(plan)
+        Ok(catalog.stamped(plan, self.record_ms()))
     }
 
     /// Refuses a new collection once the `count` partitions take half of the node's memory. Any

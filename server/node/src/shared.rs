@@ -1,6 +1,6 @@
 //! State shared by the cores and the control thread: lifecycle stage, listener ports and metrics.
 
-use crate::{addresses::Addresses, watch::Watch};
+use crate::{addresses::Addresses, hosts::Hosts, watch::Watch};
 use millpond_metadata::catalog::DiskGeneration;
 use millpond_resources::evaluator::Turn;
 use millpond_router::TransactionTable;
@@ -138,6 +138,8 @@ pub struct Shared {
     start: AtomicU64,
     /// Addresses of the other nodes by their names.
     pub addresses: Addresses,
+    /// Addresses of the nodes of other regions by their names.
+    pub region_hosts: Hosts,
     /// The profile and the query statistics. Commands lock them only while they are switched on.
     pub profiler: Profiler,
     /// The seconds between two searches for expired documents: `ttlMonitorSleepSecs`.
@@ -170,6 +172,7 @@ impl Shared {
             disk_generation: AtomicU64::new(0),
             start: AtomicU64::new(0),
             addresses: Addresses::default(),
+            region_hosts: Hosts::default(),
             profiler: Profiler::default(),
             expiry_period: tokio::sync::watch::Sender::new(60),
             evaluation_turn: Turn::default(),

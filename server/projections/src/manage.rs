@@ -229,7 +229,12 @@ impl Projections<'_> {
         let (feeds, now_ms) = (self.ends_of(version).await?, self.core.record_ms());
         let all = self.progress_of(version, &feeds).await?;
         let sum = |count: fn(&Progress) -> u64| all.iter().map(count).sum::<u64>() as i64;
-        let lags = feeds.iter().zip(&all).map(|((_, end), it)| end.0.saturating_sub(it.next.0));
+        let lags = feeds.iter().zip(&all).map(|((feed, end), it)| {
+            let catalog = self.core.catalog.borrow();
+            let source = catalog.topic_by_id(feed.topic_id);
+            let gaps = source.map(|topic| catalog.listed_gaps(&topic.name, feed.partition));
+            millpond_wire::messages::Gap::count(&gaps.unwrap_or_default(), it.next.0..end.0)
+        });
         let recent = all.iter().filter(|it| now_ms - it.updated_ms < RATE_MS);
         let is_gone = version.source(&self.core.catalog.borrow()).is_none();
         let error = all.iter().find_map(|it| it.error.as_deref());

@@ -8,7 +8,7 @@ use crate::{
 use millpond_bson::Document;
 use millpond_metadata::catalog::{
     CONFLICTS, ClusterVersion, DROPPED, Namespace, STAGING, Topic,
-    regions::{Edit, Mode, Region, RegionId, RegionMap, Rule, Stream},
+    regions::{Edit, Mode, Region, RegionId, RegionMap, Rule, Stream, matches},
 };
 use millpond_query::index::Index;
 use millpond_router::options_of;
@@ -19,6 +19,8 @@ use std::{net::SocketAddr, time::Duration};
 /// How long a switchover waits for the new home, and how often it looks.
 const MOVE_WITHIN: Duration = Duration::from_secs(25);
 const MOVE_POLL: Duration = Duration::from_millis(20);
+/// How long the lookup of a host name may take.
+const RESOLVE_WITHIN: Duration = Duration::from_secs(6);
 const SPLIT: &str = "its shards were split, merged or moved to another core; copy it with $out";
 
 /// A change of the regions. Each can be repeated after a failure.
@@ -28,8 +30,8 @@ pub enum RegionCommand {
     Add {
         /// The name of the region.
         name: String,
-        /// Where the other regions reach its nodes.
-        addresses: Vec<SocketAddr>,
+        /// Where the other regions reach its nodes, each as `HOST:PORT`.
+        addresses: Vec<String>,
     },
     /// Removes a region. It keeps its copies, as local topics.
     Remove {
@@ -142,7 +144,7 @@ impl Regions {
         })
     }
 
-    async fn add_region(&self, name: String, addresses: Vec<SocketAddr>) -> Result<()> {
+    async fn add_region(&self, name: String, addresses: Vec<String>) -> Result<()> {
         let mut region = Region { name, cluster: 0, addresses, is_lost: false };
         region.check().map_err(refused)?;
         let member_of;
@@ -168,9 +170,9 @@ impl Regions {
     }
 
     /// Returns the id of the one cluster at these addresses, and that of its region map.
-    async fn identify(&self, addresses: &[SocketAddr]) -> Result<(u64, Option<u64>)> {
+    async fn identify(&self, names: &[String]) -> Result<(u64, Option<u64>)> {
         let mut found = Err(refused("a region needs an address"));
-        for address in addresses {
+        for address in &self.resolve(names).await? {
             let identity =
                 self.call_address(*address, Call::Identify).await.and_then(|it| it.decode());
             match (&found, identity) {
@@ -182,6 +184,18 @@ impl Regions {
             }
         }
         found
+    }
+
+    /// Waits until each `HOST:PORT` has an address, and returns all.
+    async fn resolve(&self, names: &[String]) -> Result<Vec<SocketAddr>> {
+        let (hosts, began) = (&self.core.shared.region_hosts, self.core.rt.mono());
+        while let Some(name) = names.iter().filter(|it| hosts.find(it).is_empty()).min() {
+            if Duration::from_nanos(self.core.rt.mono() - began) > RESOLVE_WITHIN {
+                return Err(refused(format_args!("this region cannot resolve {name}")));
+            }
+            self.core.rt.sleep(MOVE_POLL).await;
+        }
+        Ok(names.iter().flat_map(|it| hosts.find(it)).collect())
     }
 
     async fn remove_regions(&self, names: &str, force: bool) -> Result<()> {
@@ -227,9 +241,12 @@ impl Regions {
             return Err(refused("only a collection in active mode has a policy for conflicts"));
         }
         let policy = if policy.is_empty() { Vec::new() } else { policy.as_bytes().to_vec() };
-        let mut edits = mode_changes(&map, name, mode, &policy)?;
-        if map.streams.contains_key(name) {
-            return self.agree(&edits, &[]).await;
+        if let Some(known @ Stream { follows: Some(group), .. }) = map.streams.get(name) {
+            let why =
+                || refused(format_args!("{name} is replicated as a part of {group}: change that"));
+            return (known.mode == mode && known.policy == policy).then_some(()).ok_or_else(why);
+        } else if map.streams.contains_key(name) {
+            return self.change_modes(name, mode, &policy).await;
         }
         for topic in topic.clone().map_or_else(|| self.local_topics(name), |it| vec![it]) {
             self.check_replicable(&topic, mode).await?;
@@ -244,7 +261,8 @@ impl Regions {
                 )));
             }
         }
-        edits.push(match &topic {
+        self.change_modes(name, mode, &policy).await?;
+        let edit = match &topic {
             Some(topic) => {
                 let gaps =
                     self.core.catalog.borrow().all_gaps_of(topic).cloned().unwrap_or_default();
@@ -253,13 +271,66 @@ impl Regions {
                 Edit::Replicate(name.to_owned(), Box::new(stream))
             }
             None => Edit::AddRule(name.to_owned(), Rule { mode, policy, home: me }),
-        });
-        self.agree(&edits, &[]).await?;
+        };
+        self.agree(&[edit], &[]).await?;
         // From now on the catalog refuses handovers. The agent ends the replication if one came first.
         if self.core.catalog.borrow().topic(name).is_some_and(was_split) {
             return Err(refused(format_args!("{name} cannot be replicated: {SPLIT}")));
         }
         self.await_adoptions().await
+    }
+
+    /// Gives the replicated topics that a name or a pattern covers a mode and a policy.
+    async fn change_modes(&self, key: &str, mode: Mode, policy: &[u8]) -> Result<()> {
+        if key == CONFLICTS && (mode != Mode::Active || !policy.is_empty()) {
+            return Err(refused(format_args!("the mode of {CONFLICTS} is fixed")));
+        }
+        let map = self.region_map()?;
+        let is_covered = |(name, it): &(&String, &Stream)| {
+            let leader = it.group(name);
+            leader == key
+                || !leader.contains('*') && !leader.starts_with("config.") && matches(key, leader)
+        };
+        let (covered, mut edits) = (Vec::from_iter(map.topics().filter(is_covered)), Vec::new());
+        for (name, stream) in &covered {
+            if stream.author().is_none() != (mode == Mode::Active) {
+                self.check_convertible(name, mode).await?;
+            }
+            let policy = if stream.definition.collection.is_some() { policy } else { &[] };
+            edits.push(Edit::SetMode(stream.id, mode, policy.to_vec()));
+        }
+        self.agree(&edits, &[]).await?;
+        let began = self.core.rt.mono();
+        for (name, _) in covered {
+            while let Some(stream) =
+                self.region_map()?.streams.get(name).filter(|it| it.mode != mode)
+            {
+                if stream.next_mode.is_none() {
+                    return Err(refused(format_args!(
+                        "a failure has cancelled the change of {name}"
+                    )));
+                } else if Duration::from_nanos(self.core.rt.mono() - began) > MOVE_WITHIN {
+                    return Err(unavailable(format_args!(
+                        "a region is still catching up on {name}"
+                    )));
+                }
+                self.core.rt.sleep(MOVE_POLL).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails unless a topic can change to or from active mode.
+    async fn check_convertible(&self, name: &str, mode: Mode) -> Result<()> {
+        for region in self.region_map()?.regions.keys() {
+            let reply = self.call_region(*region, Call::FindProjection(name.to_owned())).await?;
+            if let Some(projection) = reply.decode::<Option<String>>()? {
+                return Err(refused(format_args!(
+                    "{name} cannot change to or from active mode: drop the projection {projection} first"
+                )));
+            }
+        }
+        self.check_replicable(&self.existing_topic(name)?, mode).await
     }
 
     /// Waits until the agent has added the topics that a pattern or a source calls for.
@@ -357,35 +428,6 @@ impl Regions {
             }
         }
     }
-}
-
-/// Returns the edits that give the replicated topics which a name or a pattern covers a mode.
-fn mode_changes(map: &RegionMap, key: &str, mode: Mode, policy: &[u8]) -> Result<Vec<Edit>> {
-    if let Some(Stream { follows: Some(group), .. }) = map.streams.get(key) {
-        let is_unchanged = map.streams[key].mode == mode && map.streams[key].policy == policy;
-        let why = || refused(format_args!("{key} is replicated as a part of {group}: change that"));
-        return is_unchanged.then(Vec::new).ok_or_else(why);
-    }
-    let is_covered = |(name, it): &(&String, &Stream)| {
-        let leader = it.group(name);
-        leader == key
-            || !leader.contains('*')
-                && name.as_str() != CONFLICTS
-                && millpond_metadata::catalog::regions::matches(key, leader)
-    };
-    let change = |(name, it): (&String, &Stream)| {
-        if it.author().is_none() != (mode == Mode::Active)
-            || name == CONFLICTS && !policy.is_empty()
-        {
-            return Err(refused(format_args!(
-                "{name} is replicated in {} mode, which cannot change to {mode}",
-                it.mode
-            )));
-        }
-        let policy = if it.definition.collection.is_some() { policy.to_vec() } else { Vec::new() };
-        Ok(Edit::SetMode(it.id, mode, policy))
-    };
-    map.topics().filter(is_covered).map(change).collect()
 }
 
 /// Fails unless a region's copy of a topic can go on as a local one: it must have turned its

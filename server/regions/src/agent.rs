@@ -3,7 +3,7 @@
 //! Each duty compares the region map with what it finds, and keeps no state that another agent
 //! would need. Each has a loop of its own, so a slow one never delays a failover.
 
-use crate::{Regions, messages::Result};
+use crate::{Regions, access::AccessProgress, messages::Result};
 use futures_lite::future::or;
 use millpond_metadata::catalog::{
     META_GROUP,
@@ -45,7 +45,11 @@ impl Regions {
             ),
             self.duty("publish progress", ROUTINE, async || self.publish().await),
         );
-        or(homes, topics).await;
+        let mut progress = AccessProgress::default();
+        let access = self
+            .duty("replicate users", 2 * ROUTINE, async || self.share_access(&mut progress).await);
+        let modes = self.duty("change modes", URGENT, async || self.convert_streams().await);
+        or(or(homes, topics), or(access, modes)).await;
     }
 
     /// Repeats a duty while this core is the agent.

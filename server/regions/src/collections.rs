@@ -12,7 +12,7 @@ use millpond_bson::Document;
 use millpond_metadata::catalog::{Collection, regions::RegionId};
 use millpond_partition::regional::Role;
 use millpond_router::{concurrent::try_join_all, options_of};
-use millpond_runtime::{Nanos, Rt};
+use millpond_runtime::{Nanos, Offset, Rt};
 use millpond_shard::{ErrorKind, shipping::Shipped};
 use millpond_shard_engine::merge::merge;
 use millpond_wire::messages::Failure;
@@ -41,6 +41,7 @@ impl Worker {
         let rt = &self.core.rt;
         let is_reachable = |id: &RegionId| self.regions.contacts.get(*id).is_reachable(rt.mono());
         let mut complete = self.load_cursor(source).await;
+        complete.next = complete.next.max(self.merged_end(source).unwrap_or_default());
         let (mut next, mut candidate, mut omitted) = (complete.next, None, Vec::new());
         loop {
             // The status reports a region that is unreachable once, and not for each shard.
@@ -70,6 +71,14 @@ impl Worker {
             }
             self.save_cursor(source, &mut complete).await;
         }
+    }
+
+    /// Returns how much of a region's log this one had when the collection became active.
+    fn merged_end(&self, source: RegionId) -> Option<Offset> {
+        let catalog = self.core.catalog.borrow();
+        let merged = &catalog.regions().map.streams.get(&self.role.topic)?.merged;
+        let ends = merged.get(&source).filter(|_| merged.contains_key(&self.role.me))?;
+        ends.get(self.role.number as usize).copied().map(Offset)
     }
 
     async fn merge_page(&self, source: RegionId, pull: Pull) -> Result<Page> {

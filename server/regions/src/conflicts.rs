@@ -183,7 +183,10 @@ impl Regions {
             doc! {"_id": format!("{name}/{n}"), "partOf": name, "bytes": Value::binary(0, bytes)}
         };
         let mut all = Vec::from_iter(whole.as_bytes().chunks(PART_BYTES).enumerate().map(part));
-        all.push(joined(&head, &doc! {"parts": all.len() as i32}));
+        // Lists select and sort by these.
+        let time = details.get("time").or_else(|| details.get("loser")?.as_document()?.get("time"));
+        let rest = doc! {"parts": all.len() as i32, "time": time, "topics": details.get("topics")};
+        all.push(joined(&head, &rest));
         all
     }
 

@@ -11,7 +11,8 @@
 //! - the node: it calls this crate only through its [`home`], which owns the [`contacts`]
 //! - operators: [`admin`] changes the map, [`status`] reports on it
 //! - the map: [`heartbeat`] spreads it and detects lost regions, [`agreement`] decides the next
-//!   one, [`agent`] acts on it for the whole region: [`moves`] homes, and makes [`copies`]
+//!   one, [`agent`] acts on it for the whole region: [`moves`] homes, makes [`copies`], lets
+//!   modes [`convert`], and shares the users and ACLs, its [`access`]
 //! - partitions: [`supervisor`] gives each a [`worker`], whose [`state`] calls can see; it pulls
 //!   [`topics`] and [`collections`] from a [`source`], in active mode or for their [`history`]
 //! - journals: [`journal`] is their format; the [`cutter`] passes the [`barrier`] and lets
@@ -22,6 +23,7 @@
 //! - calls: [`transport`] carries the [`messages`], and [`serve`] executes them
 //! - [`stored`]: positions that outlast a leader
 
+mod access;
 mod admin;
 mod agent;
 mod agreement;
@@ -32,6 +34,7 @@ mod collections;
 mod confirm;
 mod conflicts;
 mod contacts;
+mod convert;
 mod copies;
 mod cutter;
 mod forward;

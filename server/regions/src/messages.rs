@@ -46,6 +46,12 @@ pub(crate) enum Call {
     Vote(Bytes),
     /// Returns the name of a topic that matches this pattern, and is not replicated.
     FindTopic(String),
+    /// Returns the name of a projection that reads this topic.
+    FindProjection(String),
+    /// Returns a digest of all users and ACLs.
+    AccessDigest,
+    /// Returns those whose buckets have other digests than these, as JSON.
+    Access(Vec<u64>),
     /// Returns the specifications of a collection's indexes.
     Indexes(String),
     /// Returns whether all of these offsets of a group are dealt with.
@@ -310,7 +316,8 @@ proto_enums! {
         5 => Indexes(1: name), 7 => ImportOffsets(1: group, 2: positions),
         8 => Partition(1: address, 2: call), 9 => FindTopic(1: pattern),
         10 => ResetOffsets(1: group, 2: records), 11 => Log(1: group, 2: call),
-        12 => Round(1: version, 2: step),
+        12 => Round(1: version, 2: step), 13 => AccessDigest, 14 => Access(1: digests),
+        15 => FindProjection(1: source),
     }
     PartitionCall {
         2 => Append { 1: batch, 2: synced, 3: may_skip }, 3 => Write(1: request), 6 => Pull(1: pull),

@@ -96,14 +96,7 @@ impl Regions {
             self.await_applied(region, end, true).await?;
         }
         let opening = async |(name, stream): &(String, Stream)| {
-            let end_of = async |address: Address| {
-                let (revision, end): (u64, Offset) =
-                    self.call_here(address.call(PartitionCall::End)).await?.decode()?;
-                let behind = || unavailable("a partition is at another step of the move");
-                (revision == stream.revision()).then_some(end.0).ok_or_else(behind)
-            };
-            let starts =
-                try_join_all(&self.core.rt, Address::all(name, stream).map(end_of)).await?;
+            let starts = self.ends_in(stream.home, name, stream).await?;
             Result::<_>::Ok((stream.id, Opening { epoch: stream.epoch, starts }))
         };
         let streams = within(
@@ -113,6 +106,22 @@ impl Regions {
         )
         .await?;
         Ok(Takeover { former, applied: end.0, streams })
+    }
+
+    /// Returns the ends of the partitions of a stream in a region that has reached its revision.
+    pub(crate) async fn ends_in(
+        &self,
+        region: RegionId,
+        name: &str,
+        stream: &Stream,
+    ) -> Result<Vec<u64>> {
+        let end_of = async |address: Address| {
+            let (revision, end): (u64, Offset) =
+                self.call_region(region, address.call(PartitionCall::End)).await?.decode()?;
+            let behind = || unavailable("a partition is at another step of the move");
+            (revision == stream.revision()).then_some(end.0).ok_or_else(behind)
+        };
+        try_join_all(&self.core.rt, Address::all(name, stream).map(end_of)).await
     }
 
     /// Fails this region over if a partition has had no leader for long, while all others are well.

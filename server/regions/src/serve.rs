@@ -1,7 +1,9 @@
 //! Executes a call on the core that [`crate::transport`] has brought it to.
 
 use crate::{
-    Regions, logs,
+    Regions,
+    copies::source_of,
+    logs,
     messages::{
         Address, Appended, Beat, Call, Envelope, LogCall, PartitionCall, Reply, Result, caller,
         refused, unavailable, within,
@@ -12,7 +14,7 @@ use bytes::Bytes;
 use millpond_batch::{Header, Marker};
 use millpond_metadata::{
     catalog::{
-        Namespace,
+        Namespace, Topic,
         regions::{self, RegionId, journal_owner},
     },
     keyed::Record,
@@ -20,7 +22,7 @@ use millpond_metadata::{
 use millpond_node::meta::Change;
 use millpond_partition::{Partition, Produced, failure::not_owner};
 use millpond_runtime::{GroupId, Offset, Rt};
-use millpond_shard::{ErrorKind, Operation, Request};
+use millpond_shard::{CommitTime, ErrorKind, Operation, Request};
 use std::{rc::Rc, time::Duration};
 
 /// How long a forwarded write waits for the cut that brings it to its own region.
@@ -53,6 +55,16 @@ impl Regions {
                 Ok(Reply::of(&self.local_topics(&pattern).pop().map(|topic| topic.name)))
             }
             _ if !self.is_fellow(map_id, from) => Err(unavailable("the sender is not a region")),
+            Call::FindProjection(source) => {
+                documents.metadata().catch_up().await.map_err(unavailable)?;
+                let catalog = self.core.catalog.borrow();
+                let reads_it = |it: &&Topic| {
+                    source_of(&catalog, it).is_some_and(|of| of.name == source && it.name != source)
+                };
+                Ok(Reply::of(&catalog.topics().find(reads_it).map(|it| it.name.clone())))
+            }
+            Call::AccessDigest => Ok(Reply::of(&self.access_digest())),
+            Call::Access(digests) => self.serve_access(&digests).await,
             Call::Indexes(name) => {
                 let namespace = Namespace::parse(&name).map_err(refused)?;
                 Ok(Reply::of(
@@ -131,6 +143,9 @@ impl Regions {
             (PartitionCall::Pull(pull), _) => Box::pin(worker.serve_pull(from, pull)).await,
             (PartitionCall::Progress, _) => Ok(Reply::of(&worker.progress())),
             (PartitionCall::End, _) => {
+                let settled =
+                    self.core.shards.settle(&*self.core, worker.partition.group, CommitTime::END);
+                settled.await.map_err(unavailable)?;
                 let end = worker.committed_end().await?;
                 worker.partition.confirm_in(worker.state.term).await?;
                 Ok(Reply::of(&(worker.role.revision, end)))

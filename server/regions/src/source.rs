@@ -28,9 +28,10 @@ impl Worker {
         self.state.complete.borrow_mut().insert(to, pull.complete);
         self.note_problem_in(to, pull.problem);
         if pull.until.is_none() && from >= end {
-            // An empty page follows a timeout.
+            // An empty page follows a timeout. A change of the mode waits for the next pull.
+            let wait = if role.is_converting { WAIT / 40 } else { WAIT };
             let _ =
-                timeout(&core.rt, WAIT, or(self.grown(), partition.regional.await_end(role))).await;
+                timeout(&core.rt, wait, or(self.grown(), partition.regional.await_end(role))).await;
             partition.regional.note_growth(to, partition.state()?.high_watermark, core.rt.mono());
         }
         let mut permit = self.regions.contacts.pages.take(PAGE_BYTES).await;

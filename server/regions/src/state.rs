@@ -142,7 +142,7 @@ impl Ledger {
     pub(crate) fn backlogs(&self, region: RegionId, applied: Offset, now: Nanos) -> Vec<Backlog> {
         let mut all = BTreeMap::new();
         for Entry { at, records, .. } in self.cuts.iter().filter(|it| it.end > applied) {
-            for (&stream, count) in records {
+            for (&stream, count) in records.iter().filter(|(_, count)| **count > 0) {
                 let first = Backlog { stream, region, records: 0, ms: (now - at) / 1_000_000 };
                 all.entry(stream).or_insert(first).records += count;
             }

@@ -17,6 +17,7 @@ use std::{collections::BTreeMap, time::Duration};
 const MILLISECOND: Nanos = 1_000_000;
 /// How long the leaders of one topic's partitions may take to report.
 const TIMEOUT: Duration = Duration::from_secs(3);
+const HELD: &str = "its home is moving, and a producer's transaction is still open";
 
 /// The regions, as one of them sees them.
 #[derive(Clone, Debug)]
@@ -179,8 +180,13 @@ impl Regions {
                                 map.name_of(*id)
                             )
                         });
+                        let converting =
+                            stream.next_mode.map(|it| format!("changing to {it} mode"));
                         StreamStatus {
-                            problem: { all }.find_map(|it| it.problem.clone()).or(reverting),
+                            problem: { all }
+                                .find_map(|it| it.problem.clone())
+                                .or(reverting)
+                                .or(converting),
                             lag,
                         }
                     }
@@ -299,6 +305,7 @@ impl Worker {
             .map_or(<_>::default(), |it| (it.start_offset, it.high_watermark));
         let complete = |peer| self.state.complete.borrow().get(peer).copied().unwrap_or_default();
         let is_journal = journal_owner(&role.topic).is_some();
+        let is_held = role.former_home.is_some() && self.partition.has_open_transaction();
         let has_history = |stage| self.state.has_history.get() && role.lack == Some(stage);
         let lags = role.peers.iter().filter(|_| role.writes()).flat_map(|peer| match role.mode {
             Mode::Active => vec![self.backlog_of(*peer, start, end)],
@@ -319,7 +326,10 @@ impl Worker {
                 role.peers.iter().map(complete).fold(end, Offset::min)
             },
             has_passed_gaps: self.partition.has_passed_gaps(),
-            problem: regional.problem().or_else(|| regional.foreign_problem(now)),
+            problem: regional
+                .problem()
+                .or_else(|| regional.foreign_problem(now))
+                .or(is_held.then(|| HELD.into())),
         }
     }
 

@@ -120,7 +120,7 @@ impl Regions {
 impl Worker {
     async fn run(&self) {
         let (role, caller) = (&self.role, caller());
-        if role.mode != Mode::Active {
+        if role.mode != Mode::Active || role.is_collection {
             // An earlier leader may have acted on a later map than this node has applied.
             let documents = self.core.documents(&caller);
             self.persist(async || documents.metadata().catch_up().await.map_err(unavailable)).await;

@@ -33,11 +33,15 @@ impl Regions {
             return Box::pin(self.deliver(envelope)).await;
         }
         let turn = self.contacts.get(to).address;
+        let all = self.core.catalog.borrow().regions().map.regions.get(&to).map(|region| {
+            Vec::from_iter(
+                region.addresses.iter().flat_map(|it| self.core.shared.region_hosts.find(it)),
+            )
+        });
+        let all = all.ok_or_else(|| unavailable("the region was removed"))?;
+        let address = turn.checked_rem(all.len()).map(|at| all[at]);
         let address =
-            self.core.catalog.borrow().regions().map.regions.get(&to).and_then(|region| {
-                region.addresses.get(turn.checked_rem(region.addresses.len())?).copied()
-            });
-        let address = address.ok_or_else(|| unavailable("the region was removed"))?;
+            address.ok_or_else(|| unavailable("no host name of the region is resolved"))?;
         let delay = self.core.config.region_delay / 2 * u32::from(to.abs_diff(envelope.from));
         let travel = async || {
             if !delay.is_zero() {
@@ -168,6 +172,9 @@ impl Regions {
             Call::Identify
             | Call::Heartbeat { .. }
             | Call::FindTopic(_)
+            | Call::FindProjection(_)
+            | Call::AccessDigest
+            | Call::Access(_)
             | Call::Indexes(_)
             | Call::Round(..) => {
                 return Ok(None);

@@ -137,7 +137,8 @@ impl Retries {
     async fn pause(&mut self, worker: &Worker, failure: String) {
         let (rt, Role { topic, number, .. }) = (&worker.core.rt, &*worker.role);
         tracing::debug!(topic, partition = number, failure, "a step of the replication failed");
-        let lasted = Duration::from_nanos(rt.mono() - *self.since.get_or_insert(rt.mono()));
+        let now = rt.mono();
+        let lasted = Duration::from_nanos(now - *self.since.get_or_insert(now));
         if lasted >= PROBLEM_AFTER && self.problem.as_deref() != Some(&failure) {
             if self.problem.is_none() {
                 tracing::warn!(

@@ -16,12 +16,40 @@ fn drive(program: &str, nodes_per_region: usize) {
     };
     let mut nodes = Vec::from_iter((0..3).flat_map(start_region));
     let https = Vec::from_iter(nodes.iter().map(|node| node.http.as_str())).join(",");
-    Program::python("regions", program, &[&https]).drive(&mut nodes);
+    Program::python("regions", program, &[&https]).env("CONSOLES", &https).drive(&mut nodes);
 }
 
 #[test]
 fn acknowledged_writes_survive_the_loss_of_a_region_and_a_switchover() {
     drive("failover.py", 3);
+}
+
+/// It makes 4 failovers, or as many as `FAILOVERS` sets.
+#[test]
+fn failovers_keep_transactions_whole_in_network_namespaces() {
+    let count = std::env::var("FAILOVERS").unwrap_or_else(|_| "4".into());
+    Program::python("regions", "bank.py", &[&count]).run();
+}
+
+#[test]
+fn java_streams_count_continues_exactly_after_a_failover_in_quorum_mode() {
+    let mut nodes = [(); 3].map(|()| Node::start());
+    let (first, second) = (nodes[0].address(), nodes[1].address());
+    let run = |line: String| command::run(&Vec::from_iter(line.split(' '))).ok();
+    for (name, node) in ["eu", "us", "asia"].iter().zip(&nodes) {
+        run(format!("region add {name} --at {} --server {first}", node.address()));
+    }
+    run(format!("region replicate words-* --mode quorum --server {first}"));
+    run(format!("region status --wait 60s --server {second}"));
+    let state = tempfile::tempdir().expect("a directory");
+    let state = state.path().join("state").display().to_string();
+    let program = Program::java("streams", "WordCount", &[&second, "words", &state, "1", &first]);
+    program.run_with(|_| nodes[0].kill());
+}
+
+#[test]
+fn console_shows_regions_and_conflicts() {
+    drive("console.py", 1);
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! `millpond region conflicts`: the writes that have lost, which are documents of [`CONFLICTS`].
 
-use super::request;
+use super::{
+    request,
+    transaction::{self, Merge, malformed},
+};
 use crate::{
     documents::metadata::to_json,
     fail::{Fail, Result},
@@ -26,15 +29,7 @@ pub(crate) enum Conflicts {
         /// Id of the conflict
         id: String,
     },
-    /// Write the document that has lost, or produce the record again
-    Apply {
-        /// Ids of the conflicts
-        #[arg(required = true)]
-        ids: Vec<String>,
-        /// Also if the conflict is not open, or the document has changed since
-        #[arg(long)]
-        force: bool,
-    },
+    Apply(Apply),
     /// Keep the winner, and close the conflict
     Dismiss {
         /// Ids of the conflicts
@@ -56,19 +51,35 @@ pub(crate) struct List {
     limit: u32,
 }
 
+/// Repeat the transaction, the change or the record that has lost
+#[derive(Args)]
+#[command(after_help = "\
+A transaction is applied as a whole or not at all, and only in its home. Each
+field that it has changed must still have its earlier value, unless --counter,
+--set or --force decide. Several conflicts are applied in the order of their
+writes.
+
+Examples:
+  millpond region conflicts apply transaction/19b6a1c2f0000001-5f2a9c01
+  millpond region conflicts apply --all --counter balance")]
+pub(crate) struct Apply {
+    /// Ids of the conflicts
+    #[arg(required_unless_present = "all")]
+    ids: Vec<String>,
+    /// Apply all open conflicts that failovers have left
+    #[arg(long, conflicts_with = "ids")]
+    all: bool,
+    #[command(flatten)]
+    merge: Merge,
+}
+
 impl Conflicts {
     pub(super) async fn run(self, remote: &Remote, out: &mut Out) -> Result {
         let client = &remote.client;
         match self {
             Self::List(args) => args.run(client, out).await,
             Self::Show { id } => show(&load(client, &id).await?, out),
-            Self::Apply { ids, force } => {
-                for id in &ids {
-                    apply(remote, id, force).await?;
-                    close(client, id, "applied", out).await?;
-                }
-                Ok(())
-            }
+            Self::Apply(args) => args.run(remote, out).await,
             Self::Dismiss { ids } => {
                 for id in &ids {
                     if load(client, id).await?.get_str("state").is_ok_and(|it| it == "applied") {
@@ -94,16 +105,10 @@ impl List {
         if let Some(given) = &self.topic {
             let topics = request::report(client).await?.topics;
             let collection = topics.iter().find(|it| it.collection.as_ref() == Some(given));
-            filter.insert("topic", collection.map_or(given, |it| &it.name));
+            let name = collection.map_or(given, |it| &it.name);
+            filter.insert("$or", vec![doc! {"topic": name}, doc! {"topics": name}]);
         }
-        let contents = ["winner.document", "loser.document", "record.value", "record.headers"];
-        let pipeline = [
-            doc! {"$match": filter},
-            doc! {"$unset": &contents[..]},
-            doc! {"$sort": {"detectedAt": 1, "record.offset": 1, "_id": 1}},
-            doc! {"$limit": i64::from(self.limit.max(1))},
-        ];
-        let all: Vec<Document> = conflicts(client).aggregate(pipeline).await?.try_collect().await?;
+        let all = in_order(client, filter, self.limit.max(1)).await?;
         if all.len() >= self.limit as usize {
             out.note("there may be more: raise --limit");
         }
@@ -117,10 +122,59 @@ impl List {
         let row = |it: &Document| {
             let time = it.get_datetime("detectedAt").map(|at| show_time(at.timestamp_millis()));
             let text = |field| it.get_str(field).unwrap_or_default().to_owned();
-            let key = it.get("key").map(ToString::to_string).unwrap_or_default();
+            let topics = it.get_array("topics").into_iter().flatten().filter_map(Bson::as_str);
+            let key =
+                it.get("key").map_or_else(|| Vec::from_iter(topics).join(", "), Bson::to_string);
             vec![text("_id"), text("kind"), time.unwrap_or_default(), text("state"), key]
         };
-        out.table(&["ID", "KIND", "DETECTED", "STATE", "KEY"], &Vec::from_iter(all.iter().map(row)))
+        out.table(
+            &["ID", "KIND", "DETECTED", "STATE", "KEY OR TOPICS"],
+            &Vec::from_iter(all.iter().map(row)),
+        )
+    }
+}
+
+/// Returns conflicts without their contents, in the order of the writes that have lost.
+async fn in_order(client: &Client, filter: Document, limit: u32) -> Result<Vec<Document>> {
+    let contents = [
+        "winner.document",
+        "loser.document",
+        "record.value",
+        "record.headers",
+        "changes.before",
+        "changes.after",
+        "records.value",
+        "records.headers",
+    ];
+    let pipeline = [
+        doc! {"$match": filter},
+        doc! {"$unset": &contents[..]},
+        doc! {"$set": {"order": {"$ifNull": ["$time", "$loser.time"]}}},
+        doc! {"$sort": {"order": 1, "record.offset": 1, "_id": 1}},
+        doc! {"$limit": i64::from(limit)},
+        doc! {"$unset": "order"},
+    ];
+    Ok(conflicts(client).aggregate(pipeline).await?.try_collect().await?)
+}
+
+impl Apply {
+    async fn run(self, remote: &Remote, out: &mut Out) -> Result {
+        let filter = match self.all {
+            true => doc! {"state": "open", "kind": {"$in": ["transaction", "unreplicated"]}},
+            false => doc! {"_id": {"$in": &self.ids}},
+        };
+        let found = in_order(&remote.client, filter, u32::MAX).await?;
+        let ids = Vec::from_iter(found.iter().filter_map(|it| it.get_str("_id").ok()));
+        if let Some(unknown) = self.ids.iter().find(|id| !ids.contains(&id.as_str())) {
+            return Err(not_found(unknown));
+        } else if ids.is_empty() {
+            out.note("there are no such conflicts");
+        }
+        for id in ids {
+            apply(remote, id, &self.merge).await?;
+            close(&remote.client, id, "applied", out).await?;
+        }
+        Ok(())
     }
 }
 
@@ -130,10 +184,6 @@ fn conflicts(client: &Client) -> Collection<Document> {
 
 fn not_found(id: &str) -> Fail {
     Fail::new(format!("there is no conflict {id}"), "see `millpond region conflicts list --all`")
-}
-
-fn malformed(why: impl std::fmt::Display) -> Fail {
-    Fail::new(format!("the conflict is malformed: {why}"), "dismiss it")
 }
 
 /// Returns a conflict. One that is stored in parts is joined.
@@ -160,13 +210,15 @@ fn show(conflict: &Document, out: &mut Out) -> Result {
     if out.json {
         return print_json(conflict, out);
     }
+    let text_of = |value: &Bson| match value {
+        Bson::String(text) => text.clone(),
+        Bson::Document(document) => to_json(document),
+        Bson::DateTime(at) => show_time(at.timestamp_millis()),
+        other => other.to_string(),
+    };
     conflict.iter().try_for_each(|(name, value)| {
-        let text = match value {
-            Bson::String(text) => text.clone(),
-            Bson::Document(document) => to_json(document),
-            Bson::DateTime(at) => show_time(at.timestamp_millis()),
-            other => other.to_string(),
-        };
+        let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+        let text = Vec::from_iter(items.iter().map(text_of)).join(&format!("\n{:12}", ""));
         out.line(format!("{name:<12}{text}"))
     })
 }
@@ -180,8 +232,8 @@ async fn close(client: &Client, id: &str, state: &str, out: &mut Out) -> Result 
     out.either(&json!({"id": id, "state": state}), format!("{state} {id}"))
 }
 
-async fn apply(remote: &Remote, id: &str, force: bool) -> Result {
-    let conflict = load(&remote.client, id).await?;
+async fn apply(remote: &Remote, id: &str, merge: &Merge) -> Result {
+    let (conflict, force) = (load(&remote.client, id).await?, merge.force);
     let state = conflict.get_str("state").map_err(malformed)?;
     if state == "applying" && !force {
         let advice = "look for the record in the topic; then dismiss the conflict, or give --force";
@@ -189,6 +241,9 @@ async fn apply(remote: &Remote, id: &str, force: bool) -> Result {
     }
     if state != "open" && !force {
         return Err(Fail::new(format!("{id} is already {state}"), "give --force to apply it"));
+    }
+    if conflict.get_str("kind").is_ok_and(|kind| kind == "transaction") {
+        return transaction::apply(&remote.client, &conflict, merge).await;
     }
     let topic = conflict.get_str("topic").map_err(malformed)?;
     match conflict.get_document("record") {
@@ -239,9 +294,8 @@ async fn produce(remote: &Remote, topic: &str, record: &Document) -> Result {
 
 /// Writes the losing side of a conflict. Unless forced, a later write is not overwritten.
 async fn write_loser(client: &Client, topic: &str, conflict: &Document, force: bool) -> Result {
-    let topics = request::report(client).await?.topics;
-    let namespace = topics.into_iter().find(|it| it.name == topic).and_then(|it| it.collection);
-    let collection = client.collection::<Document>(namespace.as_deref().unwrap_or(topic));
+    let collection =
+        client.collection::<Document>(request::report(client).await?.namespace_of(topic));
     let key = conflict.get("key").ok_or_else(|| malformed("it has no key"))?;
     let changed = || {
         let message = format!("the document {key} of {topic} differs from the conflict's winner");

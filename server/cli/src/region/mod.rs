@@ -3,11 +3,13 @@
 //! - this file: the commands that change the regions
 //! - `status`: the reports
 //! - `conflicts`: the writes that have lost
+//! - `transaction`: applies a transaction that a failover has left behind
 //! - `request`: the commands on the server
 
 mod conflicts;
 mod request;
 mod status;
+mod transaction;
 
 pub(crate) use request::{add, stalled};
 
@@ -25,7 +27,7 @@ use millpond_client::{
     bson::{Document, doc},
 };
 use serde_json::json;
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 /// Replicate topics and collections between clusters
 #[derive(Subcommand)]
@@ -41,9 +43,10 @@ pub(crate) enum Region {
     Remove(Remove),
     Status(status::Status),
     Replicate(Replicate),
-    /// Stop replicating a topic or a collection; each region keeps its copy
+    /// Stop replicating something; each region keeps its copy
     Unreplicate {
-        /// Name of the topic, or database.collection
+        /// The database, topic, collection or pattern that was replicated
+        #[arg(value_name = "NAME")]
         topic: String,
     },
     Switchover(Switchover),
@@ -54,8 +57,9 @@ pub(crate) enum Region {
 /// Make a cluster a region, or change the addresses of one
 #[derive(Args)]
 #[command(after_help = "\
-The first region must be the cluster that receives the command. Host names are
-resolved now: repeat the command when their addresses change.
+The first region must be the cluster that receives the command. The nodes of all
+regions look host names up by themselves; a name may stand for several nodes.
+The regions then share their users and ACLs.
 
 Examples:
   millpond region add eu --at eu1:7400,eu2:7400,eu3:7400 --server eu1:7400
@@ -81,15 +85,20 @@ pub(crate) struct Remove {
     yes: bool,
 }
 
-/// Give all regions a topic or a collection that only this one has
+/// Give all regions a database, a topic or a collection, or change its mode
 #[derive(Args)]
 #[command(after_help = "\
+A database or a pattern also covers what is created later. All that it covers
+shares one home, as do the projections of a topic or a collection. The database
+bank stands for the pattern 'bank.*', which includes the topic bank.ledger.
+
 Examples:
-  millpond region replicate orders --mode home
-  millpond region replicate bank.accounts --mode quorum
+  millpond region replicate bank --mode quorum
+  millpond region replicate 'orders-*' --mode home
   millpond region replicate app.ads --mode active --conflicts fields --set tags")]
 pub(crate) struct Replicate {
-    /// Name of the topic, or database.collection
+    /// A database, a topic, database.collection, or a pattern with *
+    #[arg(value_name = "NAME")]
     topic: String,
     /// Which regions write, and when a write is acknowledged
     #[arg(long)]
@@ -128,10 +137,11 @@ enum Policy {
     Rule,
 }
 
-/// Move the home of one topic, or of all, without losing a write
+/// Move one home, or all, without losing a write
 #[derive(Args)]
 pub(crate) struct Switchover {
-    /// Name of the topic, or database.collection [default: all]
+    /// A database, topic, collection or pattern; all that shares its home moves [default: all]
+    #[arg(value_name = "NAME")]
     topic: Option<String>,
     /// The new home
     #[arg(long, value_name = "REGION")]
@@ -174,23 +184,10 @@ impl Region {
 
 impl Add {
     async fn run(self, client: &Client, out: &mut Out) -> Result {
-        let mut addresses = Vec::new();
-        for host in &self.at {
-            addresses.push(resolve(host).await?);
-        }
-        add(client, &self.name, &addresses).await?;
+        add(client, &self.name, &self.at).await?;
         let text = format!("{} is a region; see `millpond region status`", self.name);
-        out.either(&json!({"name": self.name, "addresses": addresses}), text)
+        out.either(&json!({"name": self.name, "addresses": self.at}), text)
     }
-}
-
-/// Returns one address of a host, preferably of IPv4: a node listens on only one.
-async fn resolve(host: &str) -> Result<SocketAddr> {
-    let failed = |why: String| {
-        Fail::usage(format!("cannot resolve {host}: {why}"), "give --at HOST:PORT of each node")
-    };
-    let found = tokio::net::lookup_host(host).await.map_err(|error| failed(error.to_string()))?;
-    found.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| failed("it has no address".into()))
 }
 
 impl Replicate {

@@ -7,10 +7,12 @@ use millpond_client::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 /// How long a command is retried.
 const RETRY_WITHIN: Duration = Duration::from_secs(20);
+
+pub(super) const NO_LEASE: &str = "this region has no contact with a majority of the regions";
 
 /// The reply of `regionStatus`.
 #[derive(Deserialize, Serialize)]
@@ -22,6 +24,27 @@ pub(super) struct Report {
     pub(super) has_lease: bool,
     pub(super) regions: Vec<RegionReport>,
     pub(super) topics: Vec<TopicReport>,
+    #[serde(default)]
+    pub(super) patterns: Vec<Pattern>,
+    /// The topics that match a pattern, and are not replicated.
+    #[serde(default)]
+    pub(super) left_out: Vec<String>,
+}
+
+impl Report {
+    /// Returns the name of the collection that has a topic.
+    pub(super) fn namespace_of<'a>(&'a self, topic: &'a str) -> &'a str {
+        let found = self.topics.iter().find(|it| it.name == topic);
+        found.and_then(|it| it.collection.as_deref()).unwrap_or(topic)
+    }
+}
+
+/// A pattern whose topics are replicated, also those that are created later.
+#[derive(Deserialize, Serialize)]
+pub(super) struct Pattern {
+    pub(super) pattern: String,
+    pub(super) mode: String,
+    pub(super) home: String,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -48,7 +71,11 @@ pub(super) struct TopicReport {
     pub(super) lanes: Vec<String>,
     pub(super) home: String,
     pub(super) moving_from: Option<String>,
+    pub(super) part_of: Option<String>,
     pub(super) seeded: bool,
+    /// The regions that are copying its history.
+    #[serde(default)]
+    pub(super) copying: Vec<String>,
     pub(super) problem: Option<String>,
     pub(super) lag: Vec<Lag>,
 }
@@ -65,11 +92,13 @@ pub(super) async fn report(client: &Client) -> Result<Report> {
     report_within(client, RETRY_WITHIN).await
 }
 
-/// Returns why replicated topics do not follow. A cluster that does not report has no such topics.
+/// Returns the lost regions, and why replicated topics do not follow; nothing without a report.
 pub(crate) async fn stalled(client: &Client) -> Vec<String> {
-    let topics = report_within(client, Duration::ZERO).await.map(|report| report.topics);
+    let Ok(report) = report_within(client, Duration::ZERO).await else { return Vec::new() };
+    let lost = report.regions.iter().filter(|it| it.lost).map(|it| format!("{} is lost", it.name));
+    let alone = (!report.has_lease && report.region.is_some()).then(|| NO_LEASE.to_owned());
     let problem = |topic: TopicReport| Some(format!("{}: {}", topic.name, topic.problem?));
-    topics.into_iter().flatten().filter_map(problem).collect()
+    lost.chain(alone).chain(report.topics.into_iter().filter_map(problem)).collect()
 }
 
 async fn report_within(client: &Client, within: Duration) -> Result<Report> {
@@ -77,8 +106,7 @@ async fn report_within(client: &Client, within: Duration) -> Result<Report> {
 }
 
 /// Makes the cluster at these addresses a region.
-pub(crate) async fn add(client: &Client, name: &str, addresses: &[SocketAddr]) -> Result {
-    let addresses = Vec::from_iter(addresses.iter().map(ToString::to_string));
+pub(crate) async fn add(client: &Client, name: &str, addresses: &[String]) -> Result {
     run(client, doc! {"addRegion": name, "addresses": addresses}).await.map(drop)
 }
 

@@ -1,6 +1,6 @@
 //! `millpond region list`, `describe` and `status`: the regions as one of them sees them.
 
-use super::request::{self, RegionReport, Report, TopicReport};
+use super::request::{self, NO_LEASE, Pattern, RegionReport, Report, TopicReport};
 use crate::{
     fail::{Fail, Result},
     out::Out,
@@ -96,7 +96,6 @@ async fn report_of_region(client: &Client) -> Result<Report> {
 
 /// Returns one sentence for each reason why the regions are not healthy.
 fn problems(report: &Report, lag_max: Duration) -> Vec<String> {
-    let no_lease = "this region has no contact with a majority of the regions";
     let of_region = |region: &RegionReport| {
         let RegionReport { name, silent_ms, lag_ms, .. } = region;
         if region.lost {
@@ -109,9 +108,10 @@ fn problems(report: &Report, lag_max: Duration) -> Vec<String> {
         }
     };
     let of_topic = |topic: &TopicReport| Some(format!("{}: {}", topic.name, problem_of(topic)?));
-    let mut all = Vec::from_iter((!report.has_lease).then(|| no_lease.to_owned()));
+    let mut all = Vec::from_iter((!report.has_lease).then(|| NO_LEASE.to_owned()));
     all.extend(report.regions.iter().filter_map(of_region));
     all.extend(report.topics.iter().filter_map(of_topic));
+    all.extend(report.left_out.iter().map(|it| format!("{it} matches a pattern, but is local")));
     all
 }
 
@@ -119,8 +119,10 @@ fn problem_of(topic: &TopicReport) -> Option<String> {
     match (&topic.problem, &topic.moving_from) {
         (Some(problem), _) => Some(problem.clone()),
         (None, Some(from)) => Some(format!("moving from {from}")),
-        (None, None) => (!topic.seeded && topic.mode != "active")
-            .then(|| "copying the history; no automatic failover yet".to_owned()),
+        (None, None) if !topic.seeded => {
+            Some("copying the history; no automatic failover yet".into())
+        }
+        (None, None) => topic.copying.first().map(|it| format!("{it} is copying the history")),
     }
 }
 
@@ -164,6 +166,9 @@ fn print_topics(report: &Report, lag_in: Option<&str>, out: &mut Out) -> Result 
             problem_of(topic).unwrap_or_else(|| "ok".to_owned()),
         ]
     };
-    let heading = ["TOPIC", "MODE", "HOME", "LAG", "LAG MS", "STATE"];
-    out.table(&heading, &Vec::from_iter(report.topics.iter().map(row)))
+    let of_pattern = |Pattern { pattern, mode, home }: &Pattern| {
+        [pattern, mode, home, "-", "-", "pattern"].map(str::to_owned).into()
+    };
+    let rows = report.patterns.iter().map(of_pattern).chain(report.topics.iter().map(row));
+    out.table(&["TOPIC", "MODE", "HOME", "LAG", "LAG MS", "STATE"], &Vec::from_iter(rows))
 }

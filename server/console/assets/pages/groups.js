@@ -113,11 +113,11 @@ function trendOf({ series: { time, lag } }) {
 
 /** Points out the partitions with records whose lag is unknown. */
 function Uncommitted({ offsets }) {
-  const unknown = offsets.filter((it) => it.committed === undefined && it.end > it.start);
+  const unknown = offsets.filter((it) => it.committed === undefined && it.records > 0);
   if (!unknown.length) return null;
   return html`<${Notice} tone="warn">
     The group has committed no offset in ${some(unknown.map(nameOf))}. So the lag omits up to
-    ${plural(sum(unknown.map((it) => it.end - it.start)), "record")}.
+    ${plural(sum(unknown.map((it) => it.records)), "record")}.
   <//>`;
 }
 
@@ -186,7 +186,7 @@ function Changes({ name, changes, close }) {
           : moved(it) < 0 && `repeats ${count(-moved(it))}`,
       "nowrap",
     ],
-    ["Lag after", (it) => count(it.end - it.after), "number"],
+    ["Lag after", (it) => count(it.lag), "number"],
   ];
   return html`<${Form}
     submit="Reset offsets"

@@ -3,10 +3,11 @@
 import { html } from "../lib/html.js";
 import { call, useData } from "../lib/api.js";
 import { Chart, SpanSelect, spanOf } from "../lib/chart.js";
-import { bytes, compact, count, millis, percent, plural, rate } from "../lib/format.js";
+import { bytes, compact, count, millis, percent, plural, rate, sentence } from "../lib/format.js";
 import { link } from "../lib/route.js";
 import { Loaded, Notice, Section, Table, Title, TopicLinks } from "../lib/ui.js";
 import { Nodes } from "./cluster.js";
+import { loadRegions, regionProblems } from "./regions.js";
 
 /** The used share from which a disk needs attention. */
 const DISK_WARNING = 0.85;
@@ -63,8 +64,12 @@ function problemsOf({ nodes, leaderless, underReplicated }) {
   return problems;
 }
 
-function Health({ cluster }) {
-  const problems = problemsOf(cluster);
+function Health({ cluster, regions: { data, error } }) {
+  const problems = [...problemsOf(cluster), ...(data ? regionProblems(data) : [])];
+  if (error && !problems.length)
+    problems.push(["warn", "the state of the regions is unknown", sentence(error.message)]);
+  problems.sort(([one], [other]) => (other === "bad") - (one === "bad"));
+  if (!problems.length && !data) return html`<${Loaded} state=${{}} />`;
   if (!problems.length) {
     const nodes =
       cluster.nodes.length === 1 ? "the node is" : `all ${cluster.nodes.length} nodes are`;
@@ -150,6 +155,7 @@ function Activity({ activity, seconds }) {
 export function Overview({ parameters }) {
   const seconds = spanOf(parameters);
   const cluster = useData((signal) => call("cluster", {}, signal), [], { isLive: true });
+  const regions = useData(loadRegions, [], { isLive: true });
   const wanted = { seconds, topics: true, lags: true };
   const activity = useData((signal) => call("cluster/activity", wanted, signal), [seconds], {
     isLive: true,
@@ -163,7 +169,9 @@ export function Overview({ parameters }) {
       <//>`;
   }
   return html`<${Title} text="Overview" />
-    <${Loaded} state=${cluster}>${(data) => html`<${Health} cluster=${data} />`}<//>
+    <${Loaded} state=${cluster}
+      >${(data) => html`<${Health} cluster=${data} regions=${regions} />`}<//
+    >
     <${Section} title="Activity" actions=${html`<${SpanSelect} seconds=${seconds} />`}>
       <${Loaded} state=${activity}
         >${(data) => html`<${Activity} activity=${data} seconds=${seconds} />`}<//

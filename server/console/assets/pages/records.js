@@ -3,7 +3,7 @@
 import { html, useEffect, useRef, useState } from "../lib/html.js";
 import { call, download, events, pause, pauseAfter, useData } from "../lib/api.js";
 import { parse } from "../lib/extjson.js";
-import { bytes, count, parseTime, percent, plural, sum, time, zone } from "../lib/format.js";
+import { bytes, count, parseTime, percent, plural, time, zone } from "../lib/format.js";
 import { go } from "../lib/route.js";
 import {
   Action,
@@ -65,7 +65,7 @@ function useSearch(request, isLive, attempt) {
           found.remainder,
           total ?? found.total,
         ];
-        update({ records, remainder, total });
+        update({ records, remainder, total, left: found.left });
       } while (remainder.length && records.length < wanted);
     };
   async function tail(step, update, signal) {
@@ -186,8 +186,7 @@ function Filters({ parameters, partitions, onSearch }) {
   </form>`;
 }
 
-function Progress({ search: { records, remainder, total, isBusy, stop } }) {
-  const left = sum(remainder?.map(([, start, end]) => end - start) ?? []);
+function Progress({ search: { records, remainder, total, left, isBusy, stop } }) {
   const extent = left ? `so far; ${percent(1 - left / total)} of the log was read` : "in all";
   return html`<span role="status" class=${isBusy ? "loading" : ""}>
       ${isBusy ? "Searching… " : ""}${remainder && `${plural(records.length, "record")} ${extent}`}

@@ -227,7 +227,7 @@ function Topic({ name, tab, parameters }) {
           ${!topic.areOffsetsCurrent && html`<${Notice} tone="warn">A leader did not respond, so the offsets may be old.<//>`}
           <${Facts}
             of=${{
-              "Records, at most": count(sum(topic.partitions.map((it) => it.end - it.start))),
+              "Records, at most": count(sum(topic.partitions.map((it) => it.records))),
               Size: bytes(sum(topic.partitions.map((it) => it.bytes))),
               Partitions: count(topic.partitions.length),
               Replicas: topic.replicas,

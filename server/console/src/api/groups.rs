@@ -2,7 +2,7 @@
 
 use super::{
     listing::{Selection, optional},
-    topics::Named,
+    topics::{Named, count_in},
 };
 use crate::{failure::Result, session::Caller};
 use axum::Json;
@@ -44,8 +44,10 @@ async fn uncommitted(client: &Client, group: &DescribeGroupReply) -> Result<Vec<
         let ends = |partition| [Position::Earliest, Position::Latest].map(|end| (partition, end));
         let found =
             client.offsets_at(topic, &Vec::from_iter(lacking.clone().flat_map(ends))).await?;
+        let described = client.admin().describe_topic(topic).await?.0;
         rows.extend(lacking.zip(found.as_chunks().0).map(|(partition, [start, end])| {
-            json!({ "topic": topic, "partition": partition, "start": start, "end": end })
+            let records = count_in(&described, partition, *start..*end);
+            json!({ "topic": topic, "partition": partition, "start": start, "end": end, "records": records })
         }));
     }
     Ok(rows)
@@ -99,7 +101,9 @@ struct Change {
     partition: u32,
     before: Option<u64>,
     after: u64,
-    end: u64,
+    /// The lag afterwards.
+    #[serde(default)]
+    lag: u64,
 }
 
 /// Returns the changes that a reset would make. [`commit`] makes them.
@@ -118,7 +122,8 @@ async fn changes_in(
     to: Target,
     committed: &HashMap<(String, u32), u64>,
 ) -> Result<Vec<Change>> {
-    let partitions = 0..client.admin().describe_topic(topic).await?.0.partitions.len() as u32;
+    let described = client.admin().describe_topic(topic).await?.0;
+    let partitions = 0..described.partitions.len() as u32;
     let before = |partition| committed.get(&(topic.to_owned(), partition)).copied();
     let target = |partition| match to {
         Target::Earliest => Position::Earliest,
@@ -135,7 +140,8 @@ async fn changes_in(
         client.offsets_at(topic, &Vec::from_iter(partitions.clone().flat_map(lookups))).await?;
     let change = |(partition, [start, wanted, end]): (u32, &[u64; 3])| {
         let after = *wanted.min(end).max(start);
-        Change { topic: topic.into(), partition, before: before(partition), after, end: *end }
+        let lag = count_in(&described, partition, after..*end);
+        Change { topic: topic.into(), partition, before: before(partition), after, lag }
     };
     let applies = |it: &Change| it.before.is_some() || !matches!(to, Target::Shift(_));
     Ok(partitions.zip(found.as_chunks().0).map(change).filter(applies).collect())

@@ -4,6 +4,7 @@ use super::{
     filter::Filter,
     payload::Payload,
     search::{Remainder, Search},
+    topics::count_in,
 };
 use crate::{
     failure::{Failure, Result},
@@ -13,6 +14,7 @@ use axum::{Json, http::StatusCode};
 use bytes::Bytes;
 use millpond_client::{
     Client, ConsumerRecord, FoundOffset, HeaderRef, Isolation, OffsetSpec, ProducerRecord,
+    messages::TopicInfo,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -51,14 +53,10 @@ pub(super) struct List {
 
 impl List {
     /// Returns the offsets to search in each selected partition, which may be none.
-    async fn offsets(&self, client: &Client) -> Result<Vec<Remainder>> {
+    async fn offsets(&self, client: &Client, topic: &TopicInfo) -> Result<Vec<Remainder>> {
         let admin = client.admin();
-        let partitions = match self.partition {
-            Some(only) => vec![only],
-            None => {
-                (0..admin.describe_topic(&self.topic).await?.0.partitions.len() as u32).collect()
-            }
-        };
+        let all = || (0..topic.partitions.len() as u32).collect();
+        let partitions = self.partition.map_or_else(all, |only| vec![only]);
         let ends =
             [self.filter.since.map_or(OffsetSpec::Earliest, OffsetSpec::Time), OffsetSpec::Latest];
         let lookups = Vec::from_iter(partitions.iter().flat_map(|it| ends.map(|end| (*it, end))));
@@ -80,17 +78,20 @@ impl List {
 
 pub(super) async fn list(Caller(client): Caller, Json(request): Json<List>) -> Result {
     in_time(async {
-        let offsets = request.offsets(&client).await?;
+        let topic = &client.admin().describe_topic(&request.topic).await?.0;
+        let offsets = request.offsets(&client, topic).await?;
         let ends = BTreeMap::from_iter(offsets.iter().map(|it| (it.0, it.2)));
-        let total: u64 =
-            offsets.iter().map(|it| it.2.saturating_sub(it.1)).fold(0, u64::saturating_add);
-        let (topic, filter) = (&request.topic, &request.filter);
+        let count = |all: &[Remainder]| {
+            all.iter().map(|it| count_in(topic, it.0, it.1..it.2)).fold(0, u64::saturating_add)
+        };
+        let (total, filter) = (count(&offsets), &request.filter);
         let search =
             Search { client: &client, topic, filter, is_newest_first: !request.is_oldest_first };
         let (records, remainder) = search.run(offsets, preview).await?;
-        Ok(Json(
-            json!({ "records": records, "remainder": remainder, "ends": ends, "total": total }),
-        ))
+        Ok(Json(json!({
+            "records": records, "ends": ends, "total": total, "left": count(&remainder),
+            "remainder": remainder,
+        })))
     })
     .await
 }
@@ -119,8 +120,8 @@ async fn read(
         let only = |Remainder(partition, start, end)| {
             (partition, start..end.min(offset.saturating_add(1)))
         };
-        let replay =
-            client.replay(&list.topic).ranges(list.offsets(client).await?.into_iter().map(only));
+        let offsets = list.offsets(client, &TopicInfo::default()).await?;
+        let replay = client.replay(&list.topic).ranges(offsets.into_iter().map(only));
         let found = replay.fetch_bytes(0).records().await?.next().await.transpose()?;
         found.ok_or_else(|| Failure::not_found("the record no longer exists"))
     })

@@ -4,7 +4,10 @@
 //! after a second with the offsets that are left, and the page sends these to continue.
 
 use super::filter::Filter;
-use millpond_client::{Client, ConsumerRecord, Position, Result};
+use millpond_client::{
+    Client, ConsumerRecord, Position, Result,
+    messages::{Gap, TopicInfo},
+};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -42,9 +45,14 @@ struct Scan<T> {
 }
 
 impl<T> Scan<T> {
-    /// Removes up to `count` offsets from the unread ones, and returns them.
-    fn take_window(&mut self, count: u64, is_newest_first: bool) -> Range<u64> {
+    /// Removes up to `count` offsets from the unread ones, and returns them. Those of a gap that
+    /// comes first are added.
+    fn take_window(&mut self, count: u64, gaps: &[Gap], is_newest_first: bool) -> Range<u64> {
         let Range { start, end } = self.unread;
+        let next = if is_newest_first { end.saturating_sub(1) } else { start };
+        let gap = gaps.iter().find(|gap| (gap.start..gap.end).contains(&next));
+        let count = count
+            + gap.map_or(0, |it| if is_newest_first { end - it.start } else { it.end - start });
         let count = count.min(end - start);
         let (window, unread) = match is_newest_first {
             true => (end - count..end, start..end - count),
@@ -78,7 +86,7 @@ impl<T> Scan<T> {
 /// A search in one topic.
 pub(super) struct Search<'a> {
     pub(super) client: &'a Client,
-    pub(super) topic: &'a str,
+    pub(super) topic: &'a TopicInfo,
     pub(super) filter: &'a Filter,
     pub(super) is_newest_first: bool,
 }
@@ -101,7 +109,11 @@ impl Search<'_> {
             let open = Vec::from_iter(scans.iter_mut().filter(|(_, scan)| is_open(scan)));
             let Some(each) = count.checked_div(open.len() as u64) else { break };
             let take = |(partition, scan): (&u32, &mut Scan<T>)| {
-                (*partition, scan.take_window(each.max(1), self.is_newest_first))
+                let gaps = self.topic.partitions.get(*partition as usize).map(|it| &it.gaps[..]);
+                (
+                    *partition,
+                    scan.take_window(each.max(1), gaps.unwrap_or_default(), self.is_newest_first),
+                )
             };
             let windows = open.into_iter().map(take).collect();
             self.read(windows, |record| {
@@ -123,7 +135,8 @@ impl Search<'_> {
         windows: Vec<(u32, Range<u64>)>,
         mut found: impl FnMut(&ConsumerRecord),
     ) -> Result<()> {
-        let replay = self.client.replay(self.topic).ranges(windows).buffer_bytes(BUFFER_BYTES);
+        let replay =
+            self.client.replay(&self.topic.name).ranges(windows).buffer_bytes(BUFFER_BYTES);
         let replay = replay
             .from(self.filter.since.map_or(Position::Earliest, Position::Time))
             .to(self.filter.until.map_or(Position::Latest, Position::Time));
@@ -175,7 +188,9 @@ mod tests {
             while !left.is_empty() {
                 let step = |Remainder(partition, start, end)| {
                     let mut scan = Scan { unread: start..end, matches: VecDeque::new() };
-                    for offset in scan.take_window(100, is_newest_first).filter(|it| it % 3 == 0) {
+                    for offset in
+                        scan.take_window(100, &[], is_newest_first).filter(|it| it % 3 == 0)
+                    {
                         let (time_ms, described) = ((offset * 7 % 50) as i64, (partition, offset));
                         scan.add(Match { offset, time_ms, described }, 20, is_newest_first);
                     }

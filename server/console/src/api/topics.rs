@@ -6,7 +6,7 @@ use axum::Json;
 use futures_util::future::join_all;
 use millpond_client::{
     Client, NewTopic, OffsetSpec,
-    messages::{AlterTopic, PartitionInfo, Setting, TopicInfo},
+    messages::{AlterTopic, Gap, PartitionInfo, Setting, TopicInfo},
     setting,
 };
 use serde::Deserialize;
@@ -42,7 +42,12 @@ pub(super) async fn list(Caller(client): Caller, Json(request): Json<List>) -> R
         if names.is_empty() { Vec::new() } else { client.metadata(&names).await?.topics };
     let rows = detailed.iter().filter(|topic| topic.failure.is_none()).map(async |topic| {
         let count = |ranges: Vec<Range<u64>>| {
-            ranges.iter().map(|it| it.end.saturating_sub(it.start)).sum::<u64>()
+            topic
+                .partitions
+                .iter()
+                .zip(ranges)
+                .map(|(it, all)| Gap::count(&it.gaps, all))
+                .sum::<u64>()
         };
         let policy = topic.settings.iter().find(|setting| setting.name == "cleanup.policy");
         json!({
@@ -54,6 +59,11 @@ pub(super) async fn list(Caller(client): Caller, Json(request): Json<List>) -> R
         })
     });
     Ok(Json(json!({ "rows": join_all(rows).await, "total": page.total })))
+}
+
+/// Returns the number of offsets in a range of a partition that can have records.
+pub(super) fn count_in(topic: &TopicInfo, partition: u32, offsets: Range<u64>) -> u64 {
+    Gap::count(topic.partitions.get(partition as usize).map_or(&[], |it| &it.gaps), offsets)
 }
 
 fn replication(topic: &TopicInfo) -> usize {
@@ -73,6 +83,7 @@ pub(super) async fn describe(Caller(client): Caller, Json(Named { name }): Json<
         let Range { start, end } = offsets.as_ref().map_or(&known, |all| &all[number]);
         json!({
             "number": it.partition, "start": start, "end": end, "bytes": it.bytes,
+            "records": Gap::count(&it.gaps, *start..*end),
             "leader": endpoints.get(it.endpoint as usize).map(|endpoint| endpoint.node_id),
             "replicas": Vec::from_iter(it.replicas.iter().map(|replica| replica.node_id)),
             "movingTo": it.moving_to,

@@ -73,7 +73,7 @@ fn describe_region(status: &RegionStatus, id: RegionId, region: &Region) -> Docu
     let lags = || status.streams.values().filter_map(|stream| stream.lag.get(&id));
     doc! {
         "name": &region.name,
-        "addresses": Array::from_iter(region.addresses.iter().map(ToString::to_string)),
+        "addresses": Array::from_iter(&region.addresses),
         "lost": region.is_lost,
         "reachable": contact.is_reachable || status.me == Some(id),
         "silentMs": contact.silent_ms as i64,

@@ -125,6 +125,7 @@ pub(super) fn topic_info(
             beside.get(p.group.0 as usize % beside.len().max(1)).filter(|_| !is_in_rack(leader))?;
         Some(on(p, *node))
     };
+    let has_gaps = catalog.all_gaps_of(topic).is_some();
     let replica = |r: &Replica| ReplicaInfo { id: r.id, node_id: r.node };
     let partition = |(n, p): (usize, &millpond_metadata::catalog::Partition)| {
         let leader = frontend.core.leaders.leader_or_preferred(p).0;
@@ -138,6 +139,7 @@ pub(super) fn topic_info(
             replicas: p.replicas.iter().flat_map(|r| &r.now).map(replica).collect(),
             rack_replica: rack_replica(p, leader),
             moving_to: moves.flat_map(|r| &r.wanted).map(|r| r.node).collect(),
+            gaps: if has_gaps { catalog.listed_gaps(&topic.name, n as u32) } else { Vec::new() },
             ..PartitionInfo::default()
         }
     };

@@ -16,6 +16,7 @@
 //! next free ones; `__meta` is group 1 in log directory 0 and is known before the first record is
 //! read.
 
+mod access;
 mod account;
 mod accounts;
 mod acls;
@@ -43,12 +44,14 @@ mod replicas;
 mod setting_specs;
 pub mod settings;
 mod shard_map;
+mod stamps;
 #[cfg(test)]
 mod tests;
 mod upgrade;
 mod users;
 mod version;
 
+pub use access::{AccessChange, Subject};
 pub use account::{Account, AccountChange, RoleChange};
 pub use accounts::{ROLES_MAX, USER_DROPS_PER_CHANGE_MAX};
 pub use acls::{ACLS_MAX, ACLS_PER_CHANGE_MAX, acl_entry};
@@ -87,6 +90,7 @@ use millpond_runtime::GroupId;
 use millpond_wire::messages::{AlterTopic, CreateTopic, DeleteTopic, Setting};
 use records::MetaRecord;
 use regions::Regions;
+use stamps::Stamps;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
@@ -355,6 +359,7 @@ pub struct Catalog {
     accounts: BTreeMap<String, Account>,
     fake_credentials: Option<FakeCredentials>,
     acls: Acls,
+    stamps: Stamps,
     nodes: BTreeMap<u64, Node>,
     /// The initial members of the catalog's Raft group; empty while it is unreplicated.
     meta_first: Vec<Replica>,
@@ -393,6 +398,7 @@ impl Catalog {
             accounts: BTreeMap::new(),
             fake_credentials: None,
             acls: Acls::default(),
+            stamps: Stamps::default(),
             nodes: BTreeMap::new(),
             meta_first: Vec::new(),
             regions: Arc::default(),
@@ -679,6 +685,10 @@ impl Catalog {
                 } else {
                     self.acls.remove(&acl);
                 }
+                Ok(Vec::new())
+            }
+            MetaRecord::Stamp(subject, stamp) => {
+                self.stamps.put(&subject, stamp);
                 Ok(Vec::new())
             }
             MetaRecord::LoginSecret(fakes) => {

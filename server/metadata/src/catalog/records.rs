@@ -27,6 +27,7 @@
 //!                     "roles":[{"database":"shop","role":"read"}]}
 //!   login-secret     {"v":1,"secret":"00ff"}
 //!   acl/[..]         {"v":1}
+//!   stamp/<subject>  {"v":1,"state":{"time_ms":77,"region":0,"hash":77}}
 //!   ids              {"v":1,"group":19,"topic":4,"producer":2000,"node":2,"replica":7,
 //!                     "epoch":7,"deleted":5}
 //! ```
@@ -35,6 +36,7 @@
 //! - `login-secret` keys the fake credentials of unknown users. It is written with the first user.
 //! - An ACL is stored entirely in its key:
 //!   `acl/["topic","literal","orders","User:ann","*","read","allow"]`.
+//! - In a region, each user and each ACL has a stamp: `stamp/user/ann`, or `stamp/acl/[..]`.
 //! - A user's quota has the key `user-quota/["ann",null]`, or `user-quota/["ann","app"]` for one
 //!   client id.
 //! - `partitions` and `replicas` are indexed by partition number. A partition is
@@ -77,6 +79,7 @@ use super::{
         ShardMap,
         as_hex::{hex, of_hex},
     },
+    stamps::Stamp,
 };
 use crate::{
     keyed::{BadRecord, Record},
@@ -108,6 +111,7 @@ pub(super) enum MetaRecord {
     Account(String, Option<Account>),
     /// An ACL and whether it is present (`false` for a tombstone).
     Acl(Acl, bool),
+    Stamp(String, Option<Stamp>),
     Ids(Ids),
     LoginSecret(FakeCredentials),
     Node(u64, Option<Node>),
@@ -428,6 +432,11 @@ pub(super) fn account(name: &str, account: Option<&Account>) -> Record {
     Record { key: format!("account/{name}").into(), value }
 }
 
+pub(super) fn stamp(subject: &str, stamp: Option<Stamp>) -> Record {
+    let value = stamp.map(|state| json(&StateValue { v: VERSION, state }));
+    Record { key: format!("stamp/{subject}").into(), value }
+}
+
 pub(super) fn login_secret(secret: &[u8; 32]) -> Record {
     let value = SecretValue { v: VERSION, secret: hex(secret) };
     Record { key: Bytes::from_static(b"login-secret"), value: Some(json(&value)) }
@@ -586,6 +595,10 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
     if let Some(name) = text.strip_prefix("account/") {
         let value = value.map(|v| parse::<AccountValue>(key, v)).transpose()?;
         return Ok(MetaRecord::Account(name.to_owned(), value.map(|v| v.account)));
+    }
+    if let Some(subject) = text.strip_prefix("stamp/") {
+        let value = value.map(|v| parse::<StateValue<_>>(key, v)).transpose()?;
+        return Ok(MetaRecord::Stamp(subject.to_owned(), value.map(|v| v.state)));
     }
     if let Some(id) = text.strip_prefix("node/") {
         let id =

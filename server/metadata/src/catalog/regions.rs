@@ -5,17 +5,18 @@
 //! its catalog, so it is as durable and as available as the region. Decision 0039 gives the reasons.
 //!
 //! - `map`: the regions, and the topics that they replicate
-//! - `edit`: the changes of the map; `moves` has those that move a home
+//! - `edit`: the changes of the map; `moves` has those that move a home, `modes` those of a mode
 
 mod edit;
 mod map;
+mod modes;
 mod moves;
 #[cfg(test)]
 mod tests;
 
 pub use edit::Edit;
 pub use map::{
-    CollectionDefinition, Definition, GAP_OFFSETS_MIN, Gaps, Journal, Lack, Mode, Opening,
+    CollectionDefinition, Definition, Ends, GAP_OFFSETS_MIN, Gaps, Journal, Lack, Mode, Opening,
     REGIONS_MAX, Refusal, Region, RegionId, RegionMap, Rule, Stream, journal_name, journal_owner,
     matches,
 };
@@ -24,6 +25,7 @@ pub use moves::Takeover;
 pub(super) use map::LOCAL_SETTING;
 
 use super::{Catalog, Topic};
+use millpond_wire::messages::Gap;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -136,6 +138,13 @@ impl Catalog {
     #[must_use]
     pub fn gaps_of(&self, topic: &Topic, partition: u32) -> &[Range<u64>] {
         self.all_gaps_of(topic).and_then(|all| all.get(&partition)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Like [`Catalog::gaps_of`], for a response and by the name of the topic.
+    #[must_use]
+    pub fn listed_gaps(&self, topic: &str, partition: u32) -> Vec<Gap> {
+        let all = self.topic(topic).into_iter().flat_map(|topic| self.gaps_of(topic, partition));
+        all.map(|it| Gap { start: it.start, end: it.end }).collect()
     }
 
     /// Like [`Catalog::gaps_of`], for all partitions.

@@ -5,14 +5,12 @@ use crate::{
     fields::{Flag, read_fields},
 };
 use millpond_bson::Document;
-use millpond_query::{Error, Result};
-use std::net::SocketAddr;
+use millpond_query::Result;
 
 /// Parses `addRegion`, and returns the addresses.
-pub fn add(request: &Request) -> Result<Vec<SocketAddr>> {
+pub fn add(request: &Request) -> Result<Vec<String>> {
     read_fields!(request.arguments(), { "addresses" => addresses: Vec<&str> });
-    let invalid = |_| Error::bad_value("each of 'addresses' must be an IP address with a port");
-    addresses.into_iter().map(|address| address.parse().map_err(invalid)).collect()
+    Ok(addresses.into_iter().map(str::to_owned).collect())
 }
 
 /// Parses `removeRegion`, and returns whether the removal is forced.

@@ -152,7 +152,8 @@ async fn lags(core: &Rc<Core>) -> (Vec<LagSnapshot>, u64) {
         &(String, millpond_wire::messages::Position),
         Result<Bounds, _>,
     )| {
-        let records = bounds.ok()?.end.saturating_sub(at.offset);
+        let gaps = core.catalog.borrow().listed_gaps(&at.topic, at.partition);
+        let records = millpond_wire::messages::Gap::count(&gaps, at.offset..bounds.ok()?.end);
         Some(LagSnapshot {
             group: group.clone(),
             topic: at.topic.clone(),

@@ -57,6 +57,8 @@ pub struct Role {
     pub former_home: Option<RegionId>,
     /// Whether a failover has taken the partition from this region, which has yet to revert it.
     pub is_voided: bool,
+    /// Whether no region writes, because the mode is changing.
+    pub is_converting: bool,
     /// Set while this region copies the history.
     pub lack: Option<Lack>,
     /// The offsets that failovers have skipped. Records that the log has there are hidden.
@@ -84,6 +86,7 @@ impl Role {
             revision: stream.revision(),
             former_home: stream.moving_from,
             is_voided: map.is_voided(me, stream) || is_own_journal && map.must_revert(me),
+            is_converting: stream.next_mode.is_some(),
             lack: stream.lacking.get(&me).copied(),
             gaps: stream.gaps.get(&number).cloned().unwrap_or_default(),
         })
@@ -91,12 +94,15 @@ impl Role {
 
     /// Whether the clients of this region write to the partition without forwarding.
     pub fn writes(&self) -> bool {
-        self.writer.is_none_or(|writer| writer == self.me) && self.former_home.is_none()
+        self.writer.is_none_or(|writer| writer == self.me)
+            && self.former_home.is_none()
+            && !self.is_converting
     }
 
     /// Whether the transactions that this region has begun may still end in the partition.
     pub fn ends_transactions(&self) -> bool {
-        self.writes() || self.former_home == Some(self.me) || self.is_voided
+        let was_writer = self.former_home.or(self.writer).is_none_or(|it| it == self.me);
+        was_writer || self.is_voided
     }
 
     /// Whether the partition accepts the batches of Kafka's transactions. In active mode, the
@@ -304,9 +310,11 @@ impl Regional {
         }
         let role = self.role.borrow();
         match role.as_ref()? {
+            role if role.is_converting => Some("its mode is changing"),
             role if !role.writes() => Some("its home is moving, or is another region"),
+            role if role.mode == Mode::Active && !role.is_collection => None,
+            _ if !self.is_ready(term) => Some("its leader is confirming its role"),
             role if role.mode == Mode::Active => None,
-            _ if !self.is_ready(term) => Some("its leader is confirming the home"),
             _ if !has_lease() => Some("this region has no contact with a majority of the regions"),
             _ => None,
         }

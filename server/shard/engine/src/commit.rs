@@ -40,6 +40,9 @@ pub(crate) async fn execute(
     id: TransactionId,
     command: Command,
 ) -> Result<Response> {
+    if let Command::Prepare(_, manifest) = &command {
+        versions::await_ready(shard, &manifest.outputs).await;
+    }
     let is_open = shard.leader.workspaces(|all| all.get(&id).is_some_and(Workspace::is_open));
     let status = match command {
         Command::Join => {

@@ -7,22 +7,42 @@ use crate::{
 use millpond_bson::Document;
 use millpond_partition::regional::Role;
 use millpond_query::{Code, Error};
-use millpond_runtime::Offset;
+use millpond_runtime::{Offset, Rt};
 use millpond_shard::{
     TransactionId,
     record::{Change, Provenance},
     transaction::{Intent, Outputs, no_such_transaction},
     version::{Stamp, Version, Versioned},
 };
+use std::time::Duration;
 
 /// Size of a document above which a policy runs off the core.
 pub(crate) const INLINE_BYTES_MAX: usize = 64 << 10;
+
+/// Interval at which a commit looks whether its leader is ready, and how often.
+const READY_POLL: Duration = Duration::from_millis(10);
+const READY_POLLS: usize = 20;
 
 /// Fails if this region must not accept the request's write at the moment.
 pub(crate) fn check_writable(shard: &Execution<'_>) -> Result<()> {
     let obstacle =
         shard.partition.regional.obstacle(shard.leader.term(), || shard.host.has_lease());
     obstacle.map_or(Ok(()), |why| Err(unavailable(why)))
+}
+
+/// Waits briefly for a new leader to confirm its role, if [`check_commit`] would fail without that.
+pub(crate) async fn await_ready(shard: &Execution<'_>, outputs: &Outputs) {
+    let regional = &shard.partition.regional;
+    let is_needed = || match regional.role() {
+        Some(role) => role.writes(),
+        None => outputs.events.iter().any(|it| shard.host.is_home_of(it.topic_id) == Some(true)),
+    };
+    for _ in 0..READY_POLLS {
+        if regional.is_ready(shard.leader.term()) || !is_needed() {
+            return;
+        }
+        shard.rt().sleep(READY_POLL).await;
+    }
 }
 
 /// Aborts a client's transaction unless this region is still the home of what it changes.

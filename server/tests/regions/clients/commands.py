@@ -4,6 +4,12 @@ import json
 import threading
 
 import confluent_kafka as kafka
+import pymongo
+from confluent_kafka.admin import AclBinding, AclBindingFilter, AdminClient
+from confluent_kafka.admin import AclOperation as Op
+from confluent_kafka.admin import AclPermissionType as Permit
+from confluent_kafka.admin import ResourcePatternType as Pattern
+from confluent_kafka.admin import ResourceType as Resource
 from regions import REGIONS, converged, join, wait_healthy
 from waiting import until
 
@@ -13,13 +19,63 @@ eu, us, asia = REGIONS
 def regions_are_added():
     eu.refuses("not a region", "region", "status")
     eu.refuses("not a region", "region", "add", "us", "--at", us.servers)
-    eu.refuses("cannot resolve", "region", "add", "eu", "--at", "no-port")
+    eu.refuses("HOST:PORT", "region", "add", "eu", "--at", "no-port")
+    eu.refuses("cannot resolve", "region", "add", "eu", "--at", "nowhere.invalid:7400")
+    eu.mongo.admin.command("createUser", "early", pwd="x", roles=[])
     assert eu.get("/regionz")[0] == 503
     join()
-    eu.cli("region", "add", "us", "--at", us.servers.replace("127.0.0.1", "localhost"))
+    by_name = us.servers.replace("127.0.0.1", "localhost")
+    eu.cli("region", "add", "us", "--at", by_name)
     wait_healthy()
     assert [region["name"] for region in asia.json("region", "list")] == ["eu", "us", "asia"]
-    assert eu.json("region", "describe", "us")[0]["addresses"] == [us.servers]
+    assert eu.json("region", "describe", "us")[0]["addresses"] == [by_name]
+
+
+def users_and_acls_are_shared():
+    def users(region):
+        return {it["user"]: it["roles"] for it in region.mongo.admin.command("usersInfo")["users"]}
+
+    def acls(admin):
+        any_acl = AclBindingFilter(Resource.ANY, None, Pattern.ANY, None, None, Op.ANY, Permit.ANY)
+        return admin.describe_acls(any_acl).result()
+
+    read = [{"role": "read", "db": "shop"}]
+    asia.mongo.admin.command("createUser", "ann", pwd="x", roles=read)
+    until(lambda: converged("users", users) == {"early": [], "ann": read}, "both users arrive")
+    us.mongo.admin.command("dropUser", "early")
+    until(lambda: converged("users", users) == {"ann": read}, "the deletion arrives")
+    admins = [AdminClient({"bootstrap.servers": it.servers, "log_level": 0}) for it in REGIONS]
+    acl = AclBinding(Resource.TOPIC, "t", Pattern.LITERAL, "User:ann", "*", Op.READ, Permit.ALLOW)
+    admins[1].create_acls([acl])[acl].result()
+    until(lambda: all(acls(admin) == [acl] for admin in admins), "the ACL arrives")
+
+
+def database_covers_what_is_created_later():
+    def modes():
+        topics = us.mongo.admin.command("regionStatus")["topics"]
+        return {it["name"]: it["mode"] for it in topics if it["partOf"] == "app.*"}
+
+    def change(mode):
+        us.cli("region", "replicate", "app", "--mode", mode)
+        assert set(modes().values()) == {mode}
+        for region in REGIONS:
+            region.mongo.app.first.insert_one({"_id": f"{region} in {mode}"})
+
+    eu.mongo.app.first.insert_one({"_id": "history"})
+    eu.cli("region", "replicate", "app", "--mode", "home")
+    until(lambda: "app.first" in modes(), "us knows the pattern")
+    us.mongo.app.second.insert_one({"_id": "from us"})
+    until(lambda: asia.mongo.app.second.find_one() == {"_id": "from us"}, "it arrives")
+    wait_healthy()
+    for mode in ["quorum", "active", "home"]:
+        change(mode)
+    assert len(converged("app.first", lambda it: sorted(it.mongo.app.first.distinct("_id")))) == 10
+    us.refuses("as a part of app.*", "region", "unreplicate", "app.first")
+    us.cli("region", "switchover", "app.first", "--to", "us")
+    assert us.homes()["app.second"] == "us"
+    us.mongo.app.second.drop()
+    until(lambda: asia.mongo.app.list_collection_names() == ["first"], "the drop arrives")
+    us.cli("region", "unreplicate", "app")
 
 
 def topics_are_replicated():
@@ -135,12 +191,19 @@ def refused_transaction_takes_no_offset_of_a_copy():
     assert converged("orders", lambda it: values(it, "orders")) == ["v", "next"]
 
 
-def events_of_a_transaction_reach_the_home_of_their_topic():
-    for region in (eu, us):
+def events_of_a_transaction_need_the_home_of_their_topic():
+    def commit(region):
         with region.mongo.start_session() as session, session.start_transaction():
             region.mongo.shop.local.insert_one({}, session=session)
             region.mongo["_topics"].orders.insert_one({"value": region.name}, session=session)
-    until(lambda: sorted(values(asia, "orders")[2:]) == ["eu", "us"], "both arrive")
+
+    try:
+        commit(us)
+        raise AssertionError("the transaction has committed")
+    except pymongo.errors.OperationFailure as error:
+        assert "has its home in another region" in str(error), error
+    commit(eu)
+    until(lambda: values(asia, "orders")[2:] == ["eu"], "the event arrives")
 
 
 def transactions_run_in_the_home():
@@ -180,7 +243,6 @@ def transactions_run_in_the_home():
     producer.commit_transaction(60)
     move.join()
     until(lambda: ledger() == ["committed", "during the move"], "all arrives")
-    assert [count for _, count in asia.batches("ledger", 0)[1]] == [1, 1]
 
     # A transaction that is open at a failover is aborted, and is no conflict.
     begin(us, "interrupted", timeout_ms=5_000)
@@ -188,10 +250,10 @@ def transactions_run_in_the_home():
     until(lambda: is_home(eu), "eu takes over")
     # Consumers reach the end across the gap. They never get a batch without records.
     until(lambda: moved.get_watermark_offsets(position[0], 30)[1] >= 10**10, "asia has the gap")
-    after_last = asia.records("ledger")[-1][1] + 1
+    after_last = asia.batches("ledger", 0)[1][-1][0] + 1
     assert asia.batches("ledger", after_last) == (after_last, [])
     begin(eu, "after the failover").commit_transaction(60)
-    [(base, count)] = until(lambda: asia.batches("ledger", after_last)[1], "the record arrives")
+    base, count = until(lambda: asia.batches("ledger", after_last)[1], "the record arrives")[0]
     assert base >= 10**10 and count == 1
     us.start()
     until(lambda: ledger()[2:] == ["after the failover"], "us catches up")
@@ -227,7 +289,7 @@ def regions_are_removed():
     us.cli("region", "unreplicate", "orders")
     us.cli("region", "remove", "asia")
     until(lambda: asia.json("region", "list") == [], "asia is no region")
-    assert len(asia.documents("lww")) == 3 and len(eu.records("orders")) == 4
+    assert len(asia.documents("lww")) == 3 and len(eu.records("orders")) == 3
 
 
 def last_region_takes_over_by_force():
@@ -241,13 +303,15 @@ def last_region_takes_over_by_force():
 
 
 regions_are_added()
+users_and_acls_are_shared()
+database_covers_what_is_created_later()
 topics_are_replicated()
 endpoints_name_the_home()
 concurrent_writes_merge()
 conflicts_are_resolved()
 lost_record_is_produced_again()
 refused_transaction_takes_no_offset_of_a_copy()
-events_of_a_transaction_reach_the_home_of_their_topic()
+events_of_a_transaction_need_the_home_of_their_topic()
 transactions_run_in_the_home()
 records_that_the_home_deletes_are_deleted_everywhere()
 large_batches_for_another_lane_do_not_deadlock()

@@ -121,7 +121,7 @@ impl Bank {
             replicate(TOPIC);
         }
         world.until("the projection is replicated", || world.map_in(0).streams.contains_key(SPENT));
-        world.await_seeded();
+        world.until("all regions have the accounts", || world.check_idle());
         let (books, producers) = (Rc::default(), has_producers.then(Rc::default));
         Self { world, mode, books, producers, outages: Vec::new() }
     }

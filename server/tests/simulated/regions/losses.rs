@@ -28,7 +28,7 @@ use millpond_wire::messages::{
 use std::time::Duration;
 
 impl World {
-    fn write_in(&self, region: u8, name: &'static str, statement: Statement) {
+    pub(super) fn write_in(&self, region: u8, name: &'static str, statement: Statement) {
         let write = async move |client: Client| client.write(named(name), statement, None).await;
         assert!(self.finish(region, write) > Verdict::Unknown, "a write to {name} in {region}");
     }

@@ -86,6 +86,8 @@ pub(super) struct Plan {
     pub(super) is_compacted: bool,
     /// Whether region 0 takes larger documents than the others.
     pub(super) is_uneven: bool,
+    /// Whether a journal is soon too large to keep for a lost region.
+    pub(super) has_small_journal: bool,
     /// Whether cores, links and clocks also have random faults of their own.
     pub(super) is_noisy: bool,
     /// The longest pause of a client.
@@ -112,6 +114,7 @@ impl Plan {
             has_rule: false,
             is_compacted: false,
             is_uneven: false,
+            has_small_journal: false,
             is_noisy: false,
             pause: Duration::from_millis(1_400),
             busy: None,

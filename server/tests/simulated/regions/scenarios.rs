@@ -14,7 +14,7 @@ use millpond_bson::{Value, doc};
 use millpond_metadata::catalog::regions::{GAP_OFFSETS_MIN, Mode};
 use millpond_regions::{RegionCommand, Regions};
 use millpond_runtime::Rt;
-use millpond_shard::Statement;
+use millpond_shard::{Action, Modify, Statement};
 use millpond_wire::messages::{Code, Failure};
 use std::time::Duration;
 
@@ -317,4 +317,87 @@ fn retry_after_a_failback_does_not_acknowledge_a_rejected_write() {
 
 pub(super) fn named(name: &str) -> Subject {
     SUBJECTS.into_iter().find(|it| it.name == name).unwrap()
+}
+
+#[test]
+fn modes_change_under_load() {
+    let world = World::start(&Plan { partitions: 2, busy: Some("app.home"), ..Plan::calm(1) });
+    world.replicate_under_load();
+    let subject = named("app.home");
+    for mode in [Mode::Quorum, Mode::Active, Mode::Home, Mode::Active, Mode::Quorum, Mode::Home] {
+        world.nodes.run_for(Duration::from_millis(700));
+        world.command(
+            1,
+            &RegionCommand::Replicate { topic: subject.name.into(), mode, policy: doc! {} },
+        );
+        assert_eq!(world.map_in(1).streams[subject.name].mode, mode);
+    }
+    world.heal();
+    let state = world.converge();
+    let (kept, lost, history) = (state.kept(), state.lost(false), world.workload.history.borrow());
+    let writes = history
+        .writes
+        .iter()
+        .filter(|(_, it)| it.subject == subject && it.verdict > Verdict::Unknown);
+    for place in writes.flat_map(|(id, write)| places_of(*id, write)) {
+        let is_known = kept.contains_key(&place)
+            || lost.contains(&place)
+            || history.removed.contains_key(&place);
+        assert!(is_known, "{place:?}");
+    }
+}
+
+#[test]
+fn lost_region_cancels_a_change_of_mode() {
+    let (world, subject) = (World::replicated(&Plan::calm(1)), named("app.home"));
+    world.perform(&Step::Delay(0, 2, Duration::from_secs(1)));
+    world.finish(0, async move |client| client.insert(subject, 8).await);
+    let command = RegionCommand::Replicate {
+        topic: subject.name.into(),
+        mode: Mode::Active,
+        policy: doc! {},
+    };
+    world.begin_command(0, command, "modes changed");
+    world.until("the change begins", || world.map_in(0).streams[subject.name].next_mode);
+    world.perform(&Step::Crash(2));
+    world.until("writes go on", || {
+        world.finish(1, async move |it| it.insert(subject, 8).await) > Verdict::Unknown
+    });
+    assert_eq!(world.map_in(0).streams[subject.name].mode, Mode::Home);
+}
+
+#[test]
+fn region_whose_shard_has_no_majority_fails_over() {
+    let world = World::replicated(&Plan { nodes: 5, ..Plan::calm(1) });
+    let core = world.workload.cores_of(0).remove(0);
+    let nodes_of = |name| core.catalog.borrow().topic(name).unwrap().partitions[0].nodes();
+    let replicas = nodes_of("app.home");
+    // The ids of a cluster's nodes depend on the order in which they have joined.
+    for (node, core) in world.nodes.cores.all().into_iter().filter(|(node, _)| node.0 < 10) {
+        if replicas[1..].contains(&core.identity.node_id) {
+            world.perform(&Step::Node(crate::schedule::Fault::Crash(node)));
+        }
+    }
+    world.await_home("app.home", 1);
+    world.write_in(1, "app.home", Statement::Insert(doc! {"_id": 1}));
+    world.perform(&Step::Return);
+    world.until("the region has caught up", || world.check_idle());
+}
+
+#[test]
+fn region_that_the_journal_has_outgrown_copies_the_topics_again() {
+    let world = World::replicated(&Plan { has_small_journal: true, ..Plan::calm(1) });
+    let subjects = ["home", "app.home"].map(named);
+    world.write_in(0, "app.home", Statement::Insert(doc! {"_id": -1}));
+    world.converge();
+    world.perform(&Step::Crash(2));
+    world.write_in(0, "app.home", Modify::new(doc! {"_id": -1}, Action::Delete).into());
+    world.until("the journal is dropped", || {
+        subjects.iter().for_each(|it| _ = world.latency(*it, HISTORY_BYTES, 1));
+        world.map_in(0).journals[&0].dropped.contains(&2)
+    });
+    subjects.iter().for_each(|it| _ = world.latency(*it, HISTORY_BYTES, 8));
+    world.perform(&Step::Return);
+    world.check();
+    world.switch_over("app.home", 2);
 }

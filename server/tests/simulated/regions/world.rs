@@ -44,6 +44,11 @@ fn shrink_unevenly(config: &mut NodeConfig) {
     config.log.journal_file_bytes = if is_first { 2 << 20 } else { 512 << 10 };
 }
 
+fn shrink_journal(config: &mut NodeConfig) {
+    shrink(config);
+    config.region_journal_bytes_max = Some(128 << 10);
+}
+
 fn shrink_history(config: &mut NodeConfig) {
     shrink(config);
     config.documents.store = Some(StoreConfig { memtable_bytes: 8 << 10, ..StoreConfig::tiny() });
@@ -128,6 +133,7 @@ impl World {
         let adjust = match plan {
             Plan { is_compacted: true, .. } => shrink_history,
             Plan { is_uneven: true, .. } => shrink_unevenly,
+            Plan { has_small_journal: true, .. } => shrink_journal,
             _ => shrink,
         };
         let mut nodes = Nodes::new(&schedule, adjust);
@@ -217,7 +223,7 @@ impl World {
     }
 
     /// Starts a command, and marks its success.
-    fn begin_command(&self, at: u8, command: RegionCommand, mark: &'static str) {
+    pub(super) fn begin_command(&self, at: u8, command: RegionCommand, mark: &'static str) {
         let Some(core) = self.workload.cores_of(at).pop() else { return };
         let marks = Rc::clone(&self.nodes.history);
         core.rt.clone().spawn("command", SchedulingClass::Serve, async move {
@@ -228,7 +234,8 @@ impl World {
     }
 
     fn addition_of(&self, region: u8) -> RegionCommand {
-        RegionCommand::Add { name: name_of(region), addresses: self.addresses_of(region) }
+        let addresses = self.addresses_of(region).iter().map(ToString::to_string).collect();
+        RegionCommand::Add { name: name_of(region), addresses }
     }
 
     pub(super) fn addresses_of(&self, region: u8) -> Vec<SocketAddr> {

@@ -1,16 +1,18 @@
 //! The changes of the region map. Each can be repeated after an unknown outcome.
 
 use super::map::{
-    Definition, Lack, Mode, REGIONS_MAX, Refusal, Region, RegionId, RegionMap, Rule, Stream,
+    Definition, Ends, Lack, Mode, REGIONS_MAX, Refusal, Region, RegionId, RegionMap, Rule, Stream,
     journal_name, journal_owner,
 };
 use super::moves::Takeover;
 use crate::catalog::PARTITIONS_PER_TOPIC_MAX;
+use std::net::SocketAddr;
 
 /// Maximum size of the map after an addition. A record of the catalog holds two maps, and failovers
 /// must still fit.
 const MAP_BYTES_MAX: usize = 256 << 10;
 const NAME_BYTES_MAX: usize = 63;
+const HOST_BYTES_MAX: usize = 253;
 const ADDRESSES_MAX: usize = 16;
 
 /// A change of the [`RegionMap`].
@@ -36,8 +38,10 @@ pub enum Edit {
     Delete(u64),
     /// Notes that a region knows of the deletion of a stream.
     Deleted(u64, RegionId),
-    /// Changes the mode of a stream between home and quorum, or the policy of an active one.
+    /// Changes the mode and the policy of a stream, or begins to.
     SetMode(u64, Mode, Vec<u8>),
+    /// Ends the change of the mode of a stream, which is at this epoch.
+    Convert(u64, u32, Ends),
     /// Notes that a region has finished a stage of copying the history of a stream.
     Copied(u64, RegionId, Lack),
     /// Notes that a region cannot create its copy of a stream, and so misses changes.
@@ -69,7 +73,14 @@ impl Region {
         if !(1..=ADDRESSES_MAX).contains(&self.addresses.len()) {
             return Err(Refusal(format!("a region has 1 to {ADDRESSES_MAX} addresses")));
         }
-        Ok(())
+        let is_valid = |address: &&String| {
+            let (host, port) = address.rsplit_once(':').unwrap_or_default();
+            let is_name = (1..=HOST_BYTES_MAX).contains(&host.len())
+                && host.bytes().all(|byte| is_allowed(byte) || byte == b'.');
+            is_name && port.parse::<u16>().is_ok() || address.parse::<SocketAddr>().is_ok()
+        };
+        let invalid = self.addresses.iter().find(|it| !is_valid(it));
+        invalid.map_or(Ok(()), |it| Err(Refusal(format!("{it:.300} is not of the form HOST:PORT"))))
     }
 }
 
@@ -82,6 +93,7 @@ impl RegionMap {
         }
         next.add_journals();
         next.replace_lost_homes();
+        next.cancel_conversions();
         next.deleted.retain(|_, pending| !pending.is_empty());
         let is_addition =
             |it: &Edit| matches!(it, Edit::Replicate(..) | Edit::Redefine(..) | Edit::AddRule(..));
@@ -117,13 +129,8 @@ impl RegionMap {
                 }
             }
             Edit::Deleted(id, region) => _ = self.deleted.get_mut(id).map(|it| it.remove(region)),
-            Edit::SetMode(id, mode, policy) => {
-                let keeps_writers =
-                    |it: &&mut Stream| it.author().is_none() == (*mode == Mode::Active);
-                if let Some(stream) = self.stream_mut(*id).filter(keeps_writers) {
-                    (stream.mode, stream.policy) = (*mode, policy.clone());
-                }
-            }
+            Edit::SetMode(id, mode, policy) => self.set_mode(*id, *mode, policy)?,
+            Edit::Convert(id, epoch, ends) => self.convert(*id, *epoch, ends),
             Edit::Copied(id, region, stage) => self.note_copied(*id, *region, *stage),
             Edit::Lacks(id, region) => _ = self.stream_mut(*id).map(|it| it.lack_in([*region])),
             Edit::Drop(owner, region) => self.drop_reader(*owner, *region),

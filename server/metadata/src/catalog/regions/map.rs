@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    net::SocketAddr,
     ops::Range,
     str::FromStr,
 };
@@ -24,6 +23,9 @@ pub type RegionId = u8;
 
 /// For each partition of a plain topic: the offsets that failovers have skipped, ascending.
 pub type Gaps = BTreeMap<u32, Vec<Range<u64>>>;
+
+/// For each region: the end of the log of each shard.
+pub type Ends = BTreeMap<RegionId, Vec<u64>>;
 
 /// Why a change of the regions is not possible.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -126,8 +128,8 @@ pub struct Region {
     pub name: String,
     /// The id of its cluster.
     pub cluster: u64,
-    /// Where the other regions reach its nodes.
-    pub addresses: Vec<SocketAddr>,
+    /// Where the other regions reach its nodes, each as `HOST:PORT`.
+    pub addresses: Vec<String>,
     /// Whether a majority of the regions has lost contact with it.
     pub is_lost: bool,
 }
@@ -162,7 +164,7 @@ pub struct Stream {
     pub definition: Definition,
     /// The region that owns the definition and, unless the mode is [`Mode::Active`], all writes.
     pub home: RegionId,
-    /// Increases with each move of the home, unless the mode is [`Mode::Active`].
+    /// Increases with each move of a home that writes alone, and with each step to or from that.
     pub epoch: u32,
     /// While the home is catching up after a move: the last region that accepted writes.
     pub moving_from: Option<RegionId>,
@@ -183,6 +185,12 @@ pub struct Stream {
     /// The regions that do not have the whole history yet. None of them becomes the home.
     #[serde(default)]
     pub lacking: BTreeMap<RegionId, Lack>,
+    /// While a collection changes to or from [`Mode::Active`], and takes no writes: the new mode.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_mode: Option<Mode>,
+    /// The ends of the logs when it became active. These regions had all changes before them.
+    #[serde(default, skip_serializing_if = "Ends::is_empty")]
+    pub merged: Ends,
 }
 
 /// The properties of a topic that are equal in all regions.
@@ -317,6 +325,8 @@ impl Stream {
             opening: Opening { epoch: u32::from(mode != Mode::Active), starts: Vec::new() },
             after: BTreeMap::new(),
             lacking: BTreeMap::new(),
+            next_mode: None,
+            merged: Ends::new(),
         }
     }
 

@@ -5,7 +5,7 @@ use millpond_wire::messages::{AlterTopic, CreateTopic, DeleteTopic};
 const G: u64 = GAP_OFFSETS_MIN;
 
 fn region(cluster: u64) -> Region {
-    let addresses = vec![([127, 0, 0, 1], 7400).into()];
+    let addresses = vec!["localhost:7400".into()];
     Region { name: format!("r{cluster}"), cluster, addresses, is_lost: false }
 }
 

@@ -15,12 +15,25 @@ import org.apache.kafka.streams.state.Stores;
 /**
  * Kafka Streams counts words, each exactly once, while the server may be killed and restarted: it reports when more than half of them are sent, goes on on the test's signal,
  * and in the end the counts are right.
+ *
+ * <p>With a fifth argument, the application begins at that server, in another region. After the signal it starts again at the first one, without its local state.
  */
 public class WordCount {
     static final int PARTITIONS = 3, LINES = 3000, WORDS = 40;
 
     static void check(boolean holds, Object what) {
         if (!holds) throw new AssertionError(what);
+    }
+
+    static KafkaStreams start(Topology topology, Properties p, List<Throwable> failed) {
+        KafkaStreams streams = new KafkaStreams(topology, p);
+        // A thread that is fenced or that waits too long for the server gives way to a new one.
+        streams.setUncaughtExceptionHandler(e -> {
+            failed.add(e);
+            return failed.size() < 20 ? StreamThreadExceptionResponse.REPLACE_THREAD : StreamThreadExceptionResponse.SHUTDOWN_CLIENT;
+        });
+        streams.start();
+        return streams;
     }
 
     public static void main(String[] args) throws Exception {
@@ -41,20 +54,15 @@ public class WordCount {
             .count(Materialized.<String, Long>as(Stores.inMemoryKeyValueStore("words")).withKeySerde(Serdes.String()).withValueSerde(Serdes.Long()))
             .toStream().to(counts, Produced.with(Serdes.String(), Serdes.Long()));
         Properties p = new Properties();
-        p.putAll(Map.of("bootstrap.servers", server, "application.id", tag + "-words", "state.dir", state, "processing.guarantee", "exactly_once_v2",
+        p.putAll(Map.of("bootstrap.servers", args.length > 4 ? args[4] : server, "application.id", tag + "-words", "state.dir", state, "processing.guarantee", "exactly_once_v2",
             "replication.factor", "" + replicas, "commit.interval.ms", "100", "statestore.cache.max.bytes", "0", "num.stream.threads", "2"));
         p.put("consumer.auto.offset.reset", "earliest");
         p.put("consumer.session.timeout.ms", "10000");
         p.put("consumer.heartbeat.interval.ms", "500");
         List<Throwable> failed = Collections.synchronizedList(new ArrayList<>());
         Map<String, Long> wanted = new TreeMap<>(), found = new TreeMap<>();
-        KafkaStreams streams = new KafkaStreams(builder.build(), p);
-        // A thread that is fenced or that waits too long for the server gives way to a new one.
-        streams.setUncaughtExceptionHandler(e -> {
-            failed.add(e);
-            return failed.size() < 20 ? StreamThreadExceptionResponse.REPLACE_THREAD : StreamThreadExceptionResponse.SHUTDOWN_CLIENT;
-        });
-        streams.start();
+        Topology topology = builder.build();
+        KafkaStreams streams = start(topology, p, failed);
 
         Random rng = new Random(tag.hashCode());
         List<TopicPartition> parts = IntStream.range(0, PARTITIONS).mapToObj(n -> new TopicPartition(counts, n)).collect(Collectors.toList());
@@ -71,6 +79,11 @@ public class WordCount {
                     if (!isFirst && n == LINES / 4) {
                         System.out.println("go");
                         System.in.read();
+                        if (args.length > 4) {
+                            streams.close(Duration.ZERO);
+                            p.putAll(Map.of("bootstrap.servers", server, "state.dir", state + "-moved"));
+                            streams = start(topology, p, failed);
+                        }
                     }
                 }
                 producer.flush();
@@ -88,5 +101,7 @@ public class WordCount {
             check(reader.poll(Duration.ofSeconds(2)).isEmpty(), "a word is counted again");
         }
         check(streams.close(Duration.ofSeconds(20)), streams.state());
+        // The threads in a lost region would wait for it.
+        System.exit(0);
     }
 }
