@@ -29,9 +29,19 @@ impl Log {
     /// Returns the offset and timestamp of the first readable record with a timestamp of at least
     /// `ms`.
     pub async fn offset_for_time(&self, group: GroupId, ms: i64) -> Result<Option<(Offset, i64)>> {
+        self.offset_for_time_from(group, ms, Offset(0)).await
+    }
+
+    /// Like [`Log::offset_for_time`], among the records from an offset on.
+    pub async fn offset_for_time_from(
+        &self,
+        group: GroupId,
+        ms: i64,
+        from: Offset,
+    ) -> Result<Option<(Offset, i64)>> {
         let mut tries = SEGMENT_TRIES;
         loop {
-            match self.find_time(group, ms).await {
+            match self.find_time(group, ms, from).await {
                 Err(LogError::Io(error)) if error.is_not_found() && tries > 0 => tries -= 1,
                 found => return self.log_dir.record_read_error(group, found),
             }
@@ -39,7 +49,12 @@ impl Log {
     }
 
     /// Searches the segments, then the tail.
-    async fn find_time(&self, group: GroupId, ms: i64) -> Result<Option<(Offset, i64)>> {
+    async fn find_time(
+        &self,
+        group: GroupId,
+        ms: i64,
+        from: Offset,
+    ) -> Result<Option<(Offset, i64)>> {
         let start = {
             let groups = self.log_dir.groups.borrow();
             let g = groups.get(group).ok_or(LogError::UnknownGroup { group })?;
@@ -48,7 +63,7 @@ impl Log {
             }
             g.start_offset
         };
-        let mut from = start;
+        let mut from = start.max(from);
         loop {
             if let Some(found) = self.find_time_in_segments(group, ms, from).await? {
                 return Ok(Some(found));

@@ -25,7 +25,7 @@ pub(crate) struct Pin {
 pub struct Restraint {
     /// Compaction ignores the records from this offset on, since a failover may yet void them.
     pub unconfirmed: Option<Offset>,
-    /// The tombstones of a collection from this offset on do not expire.
+    /// The tombstones from this offset on do not expire.
     pub unreceived: Option<Offset>,
     /// The records at these offsets replace no earlier ones.
     pub hidden: Vec<Range<u64>>,

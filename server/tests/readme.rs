@@ -50,7 +50,8 @@ fn run_page(page: &str, programs: &[PathBuf], outputs: &[&str]) {
         text.replace(&port.to_string(), &(first + port - PORTS[0]).to_string())
     };
     let script = PORTS.iter().fold(commands(&readme), moved);
-    let first_dirs = String::from_iter(programs.iter().chain([&bin]).map(|it| format!("{}:", it.display())));
+    let first_dirs =
+        String::from_iter(programs.iter().chain([&bin]).map(|it| format!("{}:", it.display())));
     let path = first_dirs + &std::env::var("PATH").expect("a path");
     let at = |port: u16| format!("127.0.0.1:{port}");
     // Whatever still runs at the end is stopped; `timeout` ends what does not stop.

@@ -334,6 +334,7 @@ impl Rules<'_> {
     fn may_expire(&self, header: &Header, record: &Record) -> bool {
         let is_applied = |key: &Bytes| self.key_map.deletes_before(key, Offset(record.offset));
         record.is_tombstone()
+            && !self.outcomes.keeps_tombstone(Offset(record.offset))
             && (!header.is_transactional() || record.key.as_ref().is_some_and(is_applied))
     }
 }

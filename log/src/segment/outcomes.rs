@@ -1,6 +1,6 @@
 //! Transaction outcomes that a compaction run may rely on. No I/O.
 
-use crate::producers::Aborted;
+use crate::{pins::Restraint, producers::Aborted};
 use millpond_batch::Header;
 use millpond_runtime::Offset;
 use std::ops::Range;
@@ -20,8 +20,7 @@ pub struct Outcomes {
     decided: Range<Offset>,
     /// Sorted by producer, then by offset.
     aborted: Vec<Aborted>,
-    /// The offsets whose records no reader sees.
-    hidden: Vec<Range<u64>>,
+    restraint: Restraint,
 }
 
 impl Outcomes {
@@ -30,18 +29,25 @@ impl Outcomes {
     #[must_use]
     pub fn new(decided: Range<Offset>, mut aborted: Vec<Aborted>) -> Self {
         aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.marker));
-        Self { decided, aborted, hidden: Vec::new() }
+        Self { decided, aborted, restraint: Restraint::default() }
     }
 
-    /// Makes the records at these offsets count as aborted.
+    /// Makes hidden records count as aborted, and keeps the tombstones that a region may lack.
     #[must_use]
-    pub fn hiding(self, hidden: Vec<Range<u64>>) -> Self {
-        Self { hidden, ..self }
+    pub fn restrained(self, restraint: Restraint) -> Self {
+        Self { restraint, ..self }
+    }
+
+    /// Whether the tombstone at an offset must not expire yet.
+    pub(super) fn keeps_tombstone(&self, offset: Offset) -> bool {
+        self.restraint.unreceived.is_some_and(|first| offset >= first)
     }
 
     /// Returns the outcome of a data batch.
     pub(super) fn of(&self, header: &Header) -> Outcome {
-        if header.count > 0 && self.hidden.iter().any(|it| it.contains(&header.base_offset)) {
+        if header.count > 0
+            && self.restraint.hidden.iter().any(|it| it.contains(&header.base_offset))
+        {
             return Outcome::Aborted;
         } else if !header.is_transactional() {
             return Outcome::Committed;
@@ -53,7 +59,7 @@ impl Outcomes {
         }
         let next = self.aborted.partition_point(|a| (a.producer_id, a.marker) < (id, last));
         // Only a revocation, which is hidden, reaches back over other transactions of its producer.
-        let candidates = if self.hidden.is_empty() { 1 } else { usize::MAX };
+        let candidates = if self.restraint.hidden.is_empty() { 1 } else { usize::MAX };
         let mut later =
             self.aborted[next..].iter().take(candidates).take_while(|it| it.producer_id == id);
         if later.any(|it| it.first <= last) { Outcome::Aborted } else { Outcome::Committed }

@@ -115,7 +115,7 @@ async fn compact(log_dir: &LogDir, group: GroupId, force: bool, now_ms: i64) -> 
             return Ok(());
         }
         let outcomes = Outcomes::new(start..end, g.producers.aborted(start, end));
-        (end, g.config.clone(), outcomes.hiding(log_dir.pins.restraint(group).hidden))
+        (end, g.config.clone(), outcomes.restrained(log_dir.pins.restraint(group)))
     };
     let Some(claim) = log_dir.store.claim_compaction(group) else { return Ok(()) };
     // A crash must not undo the markers and trims that `outcomes` reflects.

@@ -15,6 +15,9 @@ use crate::{
 use millpond_metadata::keyed::Record;
 use millpond_wire::messages::Position;
 
+/// The offsets that one call renews. With the largest metadata they still fit into a batch.
+const RENEWED_MAX: usize = 100;
+
 /// An offset as a record of `__consumer_offsets` has it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CommittedOffset {
@@ -109,6 +112,33 @@ impl Coordinator {
         let record = records::write(&key, Some(&value));
         self.importing.insert(key, rank);
         Ok(Some(record))
+    }
+
+    /// Returns new commits of the old offsets that members here rely on, in the topics whose ids
+    /// `is_replicated` accepts. Other regions see no members, and would let them expire.
+    pub fn renew_offsets(&self, now_ms: i64, is_replicated: impl Fn(u64) -> bool) -> Vec<Record> {
+        let old_ms = now_ms.saturating_sub(self.retention.offsets_ms / 4);
+        let mut records = Vec::new();
+        for (group, offsets) in self.offsets.iter().filter(|(group, _)| self.has_members(group)) {
+            let is_due = |(part, it): &(&Part, &Value)| {
+                it.committed_ms < old_ms
+                    && it.expires_ms.is_none()
+                    && it.offset != DELETED
+                    && is_replicated(it.topic_id)
+                    && !self.is_pending(group, part)
+            };
+            let due = offsets.iter().map(|(part, it)| (part, &**it)).filter(is_due);
+            records.extend(due.take(RENEWED_MAX - records.len()).map(|(part, old)| {
+                let new = Value {
+                    committed_ms: now_ms,
+                    producer_id: None,
+                    is_imported: false,
+                    ..old.clone()
+                };
+                records::write(&key(group, part), Some(&new))
+            }));
+        }
+        records
     }
 
     /// Removes the members of a group that have joined through Kafka's protocol.

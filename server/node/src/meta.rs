@@ -15,9 +15,9 @@ use millpond_log::DiskUse;
 use millpond_metadata::{
     catalog::Balancing,
     catalog::{
-        AccessChange, AccountChange, BackupChange, CatalogError, CollectionChange, LogDirId,
-        META_GROUP, Node, NodeState, Plan, Rename, Replica, ShardChange, ShardStep, Topic,
-        regions::Vote,
+        AccessChange, AccountChange, Arrival, BackupChange, CatalogError, CollectionChange,
+        LogDirId, META_GROUP, Node, NodeState, Plan, Rename, Replica, ShardChange, ShardStep,
+        Topic, regions::Vote,
     },
 };
 use millpond_partition::{
@@ -142,7 +142,7 @@ impl Core {
             }
             _ => {}
         }
-        let _guard = self.meta_log.lock().await;
+        let guard = self.meta_log.lock().await;
         let term = self.ensure_meta_leader().await?;
         let mut done = Changed::default();
         let planned = self.plan(&change, &mut done).map_err(|e| e.failure());
@@ -173,6 +173,14 @@ impl Core {
         }
         if !dry {
             self.commit_plan(plan, term).await?;
+        }
+        drop(guard);
+        let is_definition =
+            matches!(change, Change::Create(_) | Change::Alter(_) | Change::Collection(_));
+        if let Some(topic) =
+            done.topic.as_ref().filter(|_| is_definition && self.this_region().is_some())
+        {
+            self.home.await_published(self, topic.clone(), done.changed).await?;
         }
         Ok(done)
     }
@@ -274,6 +282,20 @@ impl Core {
         if matches!(change, Change::Alter(_) | Change::Delete(_) | Change::Collection(_)) {
             catalog.check_replicated(&plan)?;
         }
+        let has_index = |it| millpond_router::options_of(it).contains_key("timeseries");
+        let arrival = match change {
+            Change::Collection(CollectionChange::Create(new))
+                if new.sharding.is_some() || has_index(new) =>
+            {
+                Some(Arrival::WithIndexes)
+            }
+            Change::Collection(CollectionChange::Rename(_)) | Change::Backup(_) => {
+                Some(Arrival::WithData)
+            }
+            Change::Collection(_) | Change::Create(_) => Some(Arrival::Empty),
+            _ => None,
+        };
+        arrival.map(|arrival| catalog.check_new_names(&plan, arrival)).transpose()?;
         Ok(catalog.stamped(plan, self.record_ms()))
     }
 

@@ -3,14 +3,12 @@
 use crate::core::{Core, backup::DELETION_WAIT};
 use millpond_log::LogError;
 use millpond_partition::{NodeError, VISIBLE_WAIT};
-use millpond_runtime::{Offset, Rt, rt::timeout};
+use millpond_runtime::{Offset, Rt};
 use millpond_wire::messages::{Code, DeleteRecords, DeleteRecordsReply, Failure, Kind};
 use std::{rc::Rc, time::Duration};
 
 /// Interval between checks whether the backup has saved the records.
 const PIN_POLL: Duration = Duration::from_millis(100);
-/// How long a deletion waits until other regions have the records.
-const REGIONS_WAIT: Duration = Duration::from_secs(2);
 
 impl Core {
     /// Deletes the records before an offset, forwarding the request if another node leads the
@@ -60,11 +58,23 @@ impl Core {
                     .wait_visible(end.min(before), core.rt.mono() + VISIBLE_WAIT.as_nanos() as u64)
                     .await;
             }
-            if let Some(role) = partition.regional.role().filter(|it| it.takes_transactions()) {
-                // The other regions get the records first, unless they are out of reach.
-                let _ =
-                    timeout(&core.rt, REGIONS_WAIT, core.home.await_majority(role.tenure)).await;
-            }
+            let (tenure, may_fail_over) = {
+                let catalog = core.catalog.borrow();
+                (
+                    catalog.tenure(),
+                    catalog.partition_of(group).is_some_and(|it| catalog.may_fail_over(it.0)),
+                )
+            };
+            let confirm = async || match may_fail_over {
+                true => core
+                    .home
+                    .await_majority(tenure)
+                    .await
+                    .map_err(|it| NodeError::Forwarded(it.into())),
+                false => Ok(()),
+            };
+            // No failover could undo the deletion, so the other regions must be within reach.
+            confirm().await?;
             // The backup saves the records first, unless it has stalled.
             let until = core.rt.mono() + DELETION_WAIT.as_nanos() as u64;
             let end = before.min(partition.state()?.high_watermark);
@@ -77,7 +87,7 @@ impl Core {
                 core.backup.trims.borrow_mut().insert(group, (start, core.cluster_time().ms()));
             }
             core.replicate_start_offset(group).await?;
-            Ok(start)
+            confirm().await.map(|()| start)
         };
         self.at(core, delete).await?
     }

@@ -8,7 +8,7 @@ use crate::{
 use millpond_bson::Document;
 use millpond_metadata::catalog::{
     CONFLICTS, ClusterVersion, DROPPED, Namespace, STAGING, Topic,
-    regions::{Edit, Mode, Region, RegionId, RegionMap, Rule, Stream, matches},
+    regions::{Edit, Mode, Region, RegionId, RegionMap, Rule, Stream, is_internal, matches},
 };
 use millpond_query::index::Index;
 use millpond_router::options_of;
@@ -251,7 +251,7 @@ impl Regions {
         for topic in topic.clone().map_or_else(|| self.local_topics(name), |it| vec![it]) {
             self.check_replicable(&topic, mode).await?;
         }
-        for region in self.other_regions().into_iter().filter(|id| map.is_live(*id)) {
+        for region in self.live_regions() {
             let found: Option<String> =
                 self.call_region(region, Call::FindTopic(name.to_owned())).await?.decode()?;
             if let Some(found) = found.filter(|_| !map.rules.contains_key(name)) {
@@ -288,8 +288,7 @@ impl Regions {
         let map = self.region_map()?;
         let is_covered = |(name, it): &(&String, &Stream)| {
             let leader = it.group(name);
-            leader == key
-                || !leader.contains('*') && !leader.starts_with("config.") && matches(key, leader)
+            leader == key || !leader.contains('*') && !is_internal(leader) && matches(key, leader)
         };
         let (covered, mut edits) = (Vec::from_iter(map.topics().filter(is_covered)), Vec::new());
         for (name, stream) in &covered {
@@ -335,13 +334,8 @@ impl Regions {
 
     /// Waits until the agent has added the topics that a pattern or a source calls for.
     async fn await_adoptions(&self) -> Result<()> {
-        let began = self.core.rt.mono();
-        while let Some(edit @ Edit::Replicate(name, _)) = self.adoptions().first() {
-            self.region_map()?.edited(std::slice::from_ref(edit)).map_err(refused)?;
-            if Duration::from_nanos(self.core.rt.mono() - began) > MOVE_WITHIN {
-                return Err(unavailable(format_args!("the regions have not agreed on {name} yet")));
-            }
-            self.core.rt.sleep(MOVE_POLL).await;
+        while let Some(Edit::Replicate(name, _)) = self.adoptions().first() {
+            self.await_published(&self.existing_topic(name)?, false).await?;
         }
         Ok(())
     }

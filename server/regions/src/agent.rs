@@ -12,9 +12,10 @@ use millpond_metadata::catalog::{
 use millpond_runtime::Rt;
 use std::time::Duration;
 
-/// Intervals of the duties that writes wait for, and of the others.
+/// Intervals of the duties that writes wait for, of the usual ones, and of housekeeping.
 const URGENT: Duration = Duration::from_millis(50);
 const ROUTINE: Duration = Duration::from_millis(250);
+const RARE: Duration = Duration::from_secs(30);
 
 impl Regions {
     pub(crate) fn is_agent(&self) -> bool {
@@ -49,7 +50,8 @@ impl Regions {
         let access = self
             .duty("replicate users", 2 * ROUTINE, async || self.share_access(&mut progress).await);
         let modes = self.duty("change modes", URGENT, async || self.convert_streams().await);
-        or(or(homes, topics), or(access, modes)).await;
+        let gaps = self.duty("forget gaps", RARE, async || self.forget_gaps().await);
+        or(or(homes, topics), or(or(access, modes), gaps)).await;
     }
 
     /// Repeats a duty while this core is the agent.

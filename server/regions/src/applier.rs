@@ -41,6 +41,7 @@ struct Step {
     changes: BTreeMap<Address, Vec<Shipped>>,
     has_transactions: bool,
     is_continued: bool,
+    indexes: BTreeMap<Address, Vec<millpond_bson::Document>>,
     pieces: BTreeMap<Address, Vec<Piece>>,
     progress: Vec<millpond_bson::Document>,
     offsets: Offsets,
@@ -67,6 +68,7 @@ impl Step {
             }
         }
         self.bytes += 256 * (1 + part.progress.len() + part.offsets.len());
+        self.indexes.extend(part.indexes);
         self.progress.extend(part.progress);
         part.offsets.into_iter().for_each(|offset| add_offset(&mut self.offsets, offset));
     }
@@ -113,18 +115,21 @@ impl Worker {
             deferred: RefCell::default(),
         };
         let apply = async {
+            let mut retried_at = 0;
             loop {
                 let limit = self.committed();
                 self.persist(async || Box::pin(applier.apply_until(limit)).await).await;
+                if Duration::from_nanos(self.core.rt.mono() - retried_at) >= UPKEEP {
+                    let deferred = applier.deferred.take();
+                    self.persist(async || applier.import(&deferred).await).await;
+                    retried_at = self.core.rt.mono();
+                }
                 if self.committed() <= limit {
                     // The loop looks again in any case.
                     let woken = or(self.grown(), async {
                         _ = self.state.until(|| self.committed() > limit).await
                     });
-                    if timeout(&self.core.rt, UPKEEP, woken).await.is_err() {
-                        let deferred = applier.deferred.take();
-                        self.persist(async || applier.import(&deferred).await).await;
-                    }
+                    let _ = timeout(&self.core.rt, UPKEEP, woken).await;
                 }
             }
         };
@@ -218,6 +223,11 @@ impl Applier<'_> {
             changes.extend(self.is_wanted(&address)?.then_some((address, all)));
         }
         regions.replay(&changes, step.has_transactions.then_some(&self.session)).await?;
+        for (first, specs) in step.indexes {
+            if self.is_wanted(&first)? {
+                Box::pin(regions.adopt_indexes(&first.topic, specs)).await?;
+            }
+        }
         let copy = async |(address, pieces): (Address, Vec<Piece>)| {
             for piece in if self.is_wanted(&address)? { pieces } else { Vec::new() } {
                 let call = regions.call_here(address.clone().call(PartitionCall::Copy(piece)));
@@ -259,8 +269,10 @@ impl Applier<'_> {
     async fn import(&self, offsets: &Offsets) -> Result<()> {
         let Worker { core, regions, .. } = self.worker;
         let import = async |(group, all): (&String, &BTreeMap<_, GroupPosition>)| {
-            let has_copy =
-                |it: &&GroupPosition| core.route(&it.topic).is_some_and(|it| it.stream.is_some());
+            let has_copy = |it: &&GroupPosition| {
+                core.route(&it.topic).and_then(|route| Some(route.stream.as_ref()?.id))
+                    == Some(it.stream)
+            };
             let all = Vec::from_iter(all.values().filter(has_copy).cloned());
             for some in all.chunks(IMPORTED_MAX) {
                 let call = regions.call_here(Call::ImportOffsets(group.clone(), some.to_vec()));
@@ -291,7 +303,11 @@ impl Regions {
             return Ok(());
         }
         let call = self.journal_of(owner)?.call(PartitionCall::AwaitApplied { end, saved });
-        within(&self.core.rt, CALL_TIMEOUT, self.call_here(call)).await.map(drop)
+        let applied = within(&self.core.rt, CALL_TIMEOUT, self.call_here(call)).await;
+        let name = self.name_of(owner);
+        applied.map(drop).map_err(|it| {
+            unavailable(format_args!("waiting for the journal of {name}: {}", it.message))
+        })
     }
 
     /// Gives the shards of this region changes. With a session, they commit together.

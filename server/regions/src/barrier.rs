@@ -36,8 +36,10 @@ use std::{
 /// Bounds of the time for which an attempt holds commits back. It doubles after a failure.
 const HOLD_MIN: Duration = Duration::from_millis(200);
 const HOLD_MAX: Duration = Duration::from_millis(3_200);
-/// How long a node may take for a round, besides the wait for commits.
-const ROUND_TIMEOUT: Duration = Duration::from_millis(400);
+/// How long a node may take for a round, besides the wait for commits. It grows with the hold.
+const ROUND_TIMEOUT: Duration = Duration::from_millis(300);
+/// The failures that a log without a mark counts for.
+const GLANCE_FAILURES: u32 = 2;
 /// Interval between checks of a coordinator that is committing.
 const POLL: Duration = Duration::from_millis(1);
 
@@ -71,12 +73,19 @@ impl Barrier {
         self.held.1 + factor * self.held.0
     }
 
+    fn hold(&self) -> Duration {
+        HOLD_MAX.min(HOLD_MIN * (1 << self.failures.min(8)))
+    }
+
     /// Returns marks without holding any commit back. Fails if a log has no leader.
     pub(crate) async fn glance(&mut self, regions: &Regions) -> Result<Passed> {
         let (version, logs) = covered(&regions.core);
         let marks = self.round(regions, version, Step::Read, &logs).await.0;
         let passed = Passed { version, logs, marks };
         let checked = check_marked(&regions.core, &passed.logs, &passed.marks);
+        // A node may only be slow.
+        self.failures =
+            if checked.is_err() { self.failures.max(GLANCE_FAILURES) } else { self.failures };
         let since = self.leaderless_since.unwrap_or(regions.core.rt.mono());
         self.leaderless_since = checked.is_err().then_some(since);
         checked.map(|()| passed)
@@ -96,8 +105,7 @@ impl Barrier {
             self.glance(regions).await?;
         }
         let ((version, logs), began) = (covered(core), core.rt.mono());
-        let hold = HOLD_MAX.min(HOLD_MIN * (1 << self.failures.min(8)));
-        self.failures += 1;
+        let hold = self.hold();
         let (first, _) =
             self.round(regions, version, Step::Hold(hold.as_millis() as u32), &logs).await;
         let (mut early, mut marks) = (Marks::new(), Marks::new());
@@ -108,6 +116,7 @@ impl Barrier {
         }
         let (last, terms) = self.round(regions, version, Step::Release, &logs).await;
         self.held = ((core.rt.mono() - began).min(hold.as_nanos() as u64), core.rt.mono());
+        self.failures = self.failures.saturating_add(1);
         for round in [&first, &early, &marks, &last] {
             check_marked(core, &logs, round)?;
             let differs = |log: &Covered| {
@@ -190,6 +199,7 @@ impl Barrier {
             marks.len() == wanted.len() && missing.is_subset(&self.silent)
         };
         let limit = ROUND_TIMEOUT
+            + self.hold() / 2
             + Duration::from_millis(if let Step::Hold(ms) = step { ms.into() } else { 0 });
         // What has arrived shows the outcome, also after a timeout.
         let _ = timeout(

@@ -15,12 +15,12 @@ use millpond_batch::Header;
 use millpond_bson::Document;
 use millpond_coordinator::CommittedOffset;
 use millpond_metadata::{
-    catalog::{Catalog, OFFSETS, PROJECTIONS},
+    catalog::{Catalog, OFFSETS, PROJECTIONS, regions::Stream},
     security::fingerprint,
 };
 use millpond_router::concurrent::try_join_all;
 use millpond_runtime::{GroupId, Offset, Rt};
-use millpond_shard::{CommitTime, shipping::Shipped};
+use millpond_shard::{CommitTime, record::ChangeKind, shipping::Shipped};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
@@ -45,7 +45,8 @@ impl Positions {
     /// Returns all positions, after forgetting those of logs that no longer exist.
     pub(crate) fn checkpoint(&mut self, catalog: &Catalog) -> Checkpoint {
         self.all.retain(|group, _| catalog.partition_of(*group).is_some());
-        Checkpoint { audience: self.audience, positions: self.all.clone().into_iter().collect() }
+        let positions = self.all.clone().into_iter().collect();
+        Checkpoint { audience: self.audience, positions, backlog: Vec::new() }
     }
 
     /// Returns the position in a log; `None` if the journal has nothing of it yet.
@@ -68,7 +69,11 @@ impl Positions {
             let new = Position { epoch, start: mark.start, stable: mark.stable, next: mark.end };
             (self.known(log) != Some(new)).then_some((log.group, new))
         });
-        let moved = Checkpoint { audience: audience_of(catalog), positions: moved.collect() };
+        let moved = Checkpoint {
+            audience: audience_of(catalog),
+            positions: moved.collect(),
+            backlog: Vec::new(),
+        };
         (!moved.positions.is_empty() || moved.audience != self.audience).then_some(moved)
     }
 }
@@ -117,6 +122,8 @@ struct Feed<'a> {
     waiting: BTreeSet<Offset>,
     /// The highest offset that is in a part.
     taken: Offset,
+    /// Whether a record has changed the indexes.
+    has_indexes: bool,
 }
 
 /// Changes by their commit times, the indexes of their feeds, and their offsets. Each has whether
@@ -151,9 +158,23 @@ impl Worker {
         let shards = members().filter(|(log, it)| it.is_shard && !range(log).is_empty());
         let feed = |(log, member): (&Covered, _)| {
             let (group, left, closed) = (log.group, range(log), CommitTime::default());
-            Feed { group, member, left, closed, waiting: BTreeSet::new(), taken: Offset(0) }
+            Feed {
+                group,
+                member,
+                left,
+                closed,
+                waiting: BTreeSet::new(),
+                taken: Offset(0),
+                has_indexes: false,
+            }
         };
-        writer.add_changes(shards.map(feed).collect()).await?;
+        let mut feeds = Vec::from_iter(shards.map(feed));
+        writer.add_changes(&mut feeds).await?;
+        // The first shard of a collection changes its indexes last.
+        let changed = feeds.iter().filter(|it| it.has_indexes).map(|it| it.member);
+        let new = members().filter(|(log, _)| positions.known(log).is_none()).map(|it| it.1);
+        let firsts = changed.chain(new).filter(|it| it.is_shard && it.address.number == 0);
+        writer.add_indexes(firsts.map(|it| &it.address).collect()).await?;
 
         let has_moved = BTreeSet::from_iter(moved.positions.iter().map(|(group, _)| *group));
         let topics = members().filter(|(log, it)| !it.is_shard && has_moved.contains(&log.group));
@@ -197,7 +218,7 @@ impl Writer<'_> {
         if self.bytes >= PART_BYTES { self.flush().await } else { Ok(()) }
     }
 
-    async fn add_changes(&mut self, mut feeds: Vec<Feed<'_>>) -> Result<()> {
+    async fn add_changes(&mut self, feeds: &mut [Feed<'_>]) -> Result<()> {
         let (mut queue, mut transaction) = (Queue::new(), Pending::default());
         loop {
             // The feeds with the earliest time hold all others back.
@@ -206,18 +227,18 @@ impl Writer<'_> {
             while let Some(entry) = queue.first_entry().filter(|it| it.key().0 <= limit) {
                 let ((time, index, offset), change) = entry.remove_entry();
                 if time != transaction.time {
-                    self.end_transaction(&mut transaction, &feeds).await?;
+                    self.end_transaction(&mut transaction, feeds).await?;
                 }
                 let feed = &mut feeds[index];
                 feed.waiting.remove(&offset);
                 feed.taken = feed.taken.max(offset);
                 transaction.add(time, index, change);
                 if transaction.bytes >= PART_BYTES {
-                    self.continue_transaction(&mut transaction, &feeds).await?;
+                    self.continue_transaction(&mut transaction, feeds).await?;
                 }
             }
             let Some(closed) = closed else {
-                return self.end_transaction(&mut transaction, &feeds).await;
+                return self.end_transaction(&mut transaction, feeds).await;
             };
             let slowest = feeds
                 .iter_mut()
@@ -274,6 +295,19 @@ impl Writer<'_> {
         Ok(())
     }
 
+    async fn add_indexes(&mut self, firsts: BTreeSet<&Address>) -> Result<()> {
+        let Worker { core, regions, .. } = self.worker;
+        let read = async |first: &Address| {
+            Result::<_>::Ok((first.clone(), regions.index_specs(&first.topic).await?))
+        };
+        for (first, specs) in try_join_all(&core.rt, firsts.into_iter().map(read)).await? {
+            let bytes = 64 + specs.iter().map(Document::byte_len).sum::<usize>();
+            self.part.indexes.push((first, specs));
+            self.grow(bytes).await?;
+        }
+        Ok(())
+    }
+
     async fn add_pieces(
         &mut self,
         mut left: Vec<(GroupId, &Address, Range<Offset>)>,
@@ -310,11 +344,11 @@ impl Writer<'_> {
             let found = found
                 .filter(|(it, id)| core.catalog.is_replicated(*id) && (all || !it.is_imported));
             let Some(mut offset) = found.map(|(it, _)| GroupPosition::from(it)) else { continue };
-            let is_home =
-                |catalog: &Catalog| catalog.regions().map.streams.get(&offset.topic)?.author();
-            if is_home(&core.catalog.borrow()) != Some(me) {
-                offset.producer_id = None;
-            }
+            let of = |it: &Stream| (it.id, it.author());
+            let stream = core.catalog.borrow().regions().map.streams.get(&offset.topic).map(of);
+            let Some((stream, home)) = stream else { continue };
+            (offset.stream, offset.producer_id) =
+                (stream, offset.producer_id.filter(|_| home == Some(me)));
             self.part.offsets.push(offset);
             self.grow(key.len() + value.map_or(0, |it| it.len())).await?;
         }
@@ -359,6 +393,7 @@ impl Feed<'_> {
         let (mut queue, stream) = (Queue::new(), self.member.address.stream);
         for (offset, change) in worker.regions.read_changes(self.group, &mut self.left).await? {
             self.closed = self.closed.max(change.closed());
+            self.has_indexes |= change.kind == ChangeKind::Indexes;
             let (time, is_transactional) = (change.commit_time(), change.committed.is_some());
             if !is_copy(&change, stream)
                 && let Some(shipped) = Shipped::of(change, stream, worker.role.me)

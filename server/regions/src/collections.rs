@@ -1,27 +1,22 @@
-//! Merges the logs that a shard in active mode has in the other regions, and copies the indexes of
-//! a collection's home.
+//! Merges the logs that a shard in active mode has in the other regions.
 //!
 //! Each change comes from its author. Only while that is unreachable do the others pass on their
 //! copies, from a position before which this region had the changes of all authors.
 
 use crate::{
-    messages::{Call, Page, Pull, Result, caller, unavailable, unpack},
+    messages::{Page, Pull, Result, unavailable, unpack},
     worker::Worker,
 };
 use millpond_bson::Document;
-use millpond_metadata::catalog::{Collection, regions::RegionId};
-use millpond_partition::regional::Role;
-use millpond_router::{concurrent::try_join_all, options_of};
+use millpond_metadata::catalog::regions::RegionId;
+use millpond_router::concurrent::try_join_all;
 use millpond_runtime::{Nanos, Offset, Rt};
 use millpond_shard::{ErrorKind, shipping::Shipped};
 use millpond_shard_engine::merge::merge;
-use millpond_wire::messages::Failure;
-use std::{cell::RefCell, collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, convert::Infallible, time::Duration};
 
 /// Interval at which a shard looks whether a region is reachable again.
 const REACHABLE_POLL: Duration = Duration::from_millis(100);
-/// Interval at which a copy requests the indexes of its home.
-const INDEXES_POLL: Duration = Duration::from_secs(1);
 
 /// For each region: a time at which it had written nothing that the shard lacks.
 type CaughtUp = RefCell<BTreeMap<RegionId, Nanos>>;
@@ -96,42 +91,5 @@ impl Worker {
             Box::pin(merge(&shard, &self.role, changes, record)).await.map_err(unavailable)?;
         }
         self.check_current().map(|()| page)
-    }
-
-    /// Gives a copy the indexes that its home has. The worker of the first shard does that for all.
-    pub(crate) async fn follow_indexes(&self) {
-        let Role { number, home, me, former_home, .. } = *self.role;
-        if number > 0 || home == me || former_home.is_some() {
-            return;
-        }
-        let adopt = async || {
-            self.core.rt.sleep(INDEXES_POLL).await;
-            let failed = |why: Failure| {
-                unavailable(format_args!("cannot copy the indexes: {}", why.message))
-            };
-            Box::pin(self.adopt_indexes()).await.map_err(failed)
-        };
-        loop {
-            self.persist(&adopt).await;
-        }
-    }
-
-    async fn adopt_indexes(&self) -> Result<()> {
-        let (core, caller) = (&self.core, caller());
-        let topic =
-            core.catalog.borrow().topic(&self.role.topic).and_then(|it| it.collection.clone());
-        let is_reachable = self.regions.contacts.get(self.role.home).is_reachable(core.rt.mono());
-        let has_indexes = |it: &Arc<Collection>| !options_of(it).contains_key("viewOn");
-        let Some(collection) = topic.filter(|it| is_reachable && has_indexes(it)) else {
-            return Ok(());
-        };
-        let call = Call::Indexes(collection.namespace.to_string());
-        let specs = self.regions.call_region(self.role.home, call).await?.decode()?;
-        self.check_current()?;
-        core.documents(&caller)
-            .indexes()
-            .adopt_indexes(&collection.namespace, specs)
-            .await
-            .map_err(unavailable)
     }
 }

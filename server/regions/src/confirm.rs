@@ -8,6 +8,7 @@ use crate::{
 };
 use millpond_metadata::catalog::regions::{Mode, RegionId};
 use millpond_partition::Partition;
+use millpond_router::concurrent::try_join_all;
 use millpond_runtime::{Offset, Rt, SchedulingClass};
 use millpond_wire::messages::{Code, Failure};
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
@@ -44,6 +45,16 @@ impl Regions {
             Demand { tenure, version: self.core.catalog.borrow().regions().map.version, majority };
         let call = self.journal_of(region)?.call(PartitionCall::Cut(demand));
         self.call_region(region, call).await?.decode()
+    }
+
+    /// Waits until the regions that are not lost have applied all that this one has written as a home.
+    pub(crate) async fn await_followers(&self) -> Result<()> {
+        let (me, tenure) =
+            (self.core.this_region().ok_or_else(unconfirmed)?, self.core.catalog.borrow().tenure());
+        let end = self.request_cut(me, tenure, true).await?.end;
+        let call = self.journal_of(me)?.call(PartitionCall::AwaitApplied { end, saved: true });
+        let calls = self.live_regions().into_iter().map(|id| self.call_region(id, call.clone()));
+        try_join_all(&self.core.rt, calls).await.map(drop)
     }
 
     /// Serves the writes of this core that wait for a majority. Never returns.
@@ -119,9 +130,7 @@ impl Regions {
             all.iter().filter_map(|it| Some((Rc::clone(it), it.state().ok()?.stable_offset))),
         );
         let has_grown = |(it, end): &(Rc<Partition>, Offset)| {
-            let compacts =
-                it.log.config(it.group).is_some_and(|it| it.compact || it.is_collection());
-            compacts && it.regional.unconfirmed().is_some_and(|known| known < *end)
+            compacts(it) && it.regional.unconfirmed().is_some_and(|known| known < *end)
         };
         if ends.iter().any(has_grown) {
             // Of two regions, neither fails over to the other and returns.
@@ -133,7 +142,7 @@ impl Regions {
         Ok(ends)
     }
 
-    /// A region that misses a part of a journal copies the collections again, and needs their
+    /// A region that misses a part of a journal copies the topics again, and needs their
     /// deletes. So those expire only when all regions have applied the journals beyond them.
     async fn release_tombstones(
         &self,
@@ -142,7 +151,7 @@ impl Regions {
     ) -> Result<()> {
         ends.retain(|(it, end)| {
             let has_home =
-                it.regional.role().is_some_and(|it| it.is_collection && it.mode != Mode::Active);
+                compacts(it) && it.regional.role().is_some_and(|it| it.mode != Mode::Active);
             has_home && it.regional.restraint().unreceived < Some(*end)
         });
         if ends.is_empty() {
@@ -153,7 +162,7 @@ impl Regions {
             journals.push(self.progress_at(self.journal_of(region)?).await?);
         }
         let is_passed = |it: &mut Sample| {
-            it.journals.iter().zip(&journals).all(|(then, now)| now.received >= then.end)
+            it.journals.iter().zip(&journals).all(|(then, now)| now.start >= then.end)
         };
         if let Some(Sample { ends, .. }) = sample.take_if(is_passed) {
             let is_complete = |(it, _): &&(Rc<Partition>, Offset)| {
@@ -191,7 +200,11 @@ impl Regions {
     }
 }
 
-/// The ends of shards, and the progress of all journals just afterwards.
+fn compacts(partition: &Partition) -> bool {
+    partition.log.config(partition.group).is_some_and(|it| it.compact || it.is_collection())
+}
+
+/// The ends of partitions, and the progress of all journals just afterwards.
 struct Sample {
     ends: Vec<(Rc<Partition>, Offset)>,
     journals: Vec<Progress>,

@@ -26,7 +26,7 @@ use millpond_shard::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The largest conflict that is one document, and the size of a larger one's parts.
-const PART_BYTES: usize = 4 << 20;
+const DOCUMENT_BYTES_MAX: usize = 4 << 20;
 
 /// The `{_id: ...}` of a document, and the document before and after a transaction.
 type Changed = (Document, [Option<Document>; 2]);
@@ -34,30 +34,68 @@ type Changed = (Document, [Option<Document>; 2]);
 /// A transaction that a failover has left behind.
 #[derive(Default)]
 pub(crate) struct Unreplicated {
-    pub(crate) time: CommitTime,
-    /// By topic and key.
-    pub(crate) changes: BTreeMap<(String, Vec<u8>), Changed>,
-    /// Each has the name of its topic.
-    pub(crate) records: Vec<(String, Document)>,
+    name: String,
+    time: CommitTime,
+    topics: BTreeSet<String>,
+    /// By shard and key.
+    changes: BTreeMap<(Address, Vec<u8>), Changed>,
+    /// The records that are not in a part yet, and their size.
+    records: Vec<Document>,
+    record_bytes: usize,
+    /// The number of parts that are written.
+    parts: usize,
     /// The consumer groups whose offsets it has committed.
     pub(crate) groups: BTreeSet<String>,
+    /// Whether it may also have written to something that is local, active, or dropped since.
+    pub(crate) is_partial: bool,
 }
 
 impl Unreplicated {
-    /// Adds the next change of a document.
-    pub(crate) fn add_change(&mut self, topic: &str, id: &Document, conflict: &Conflict) {
-        let key = (topic.to_owned(), id.get("_id").map(key::encode).unwrap_or_default());
-        let first = || (id.clone(), [conflict.winner.document.clone(), None]);
-        self.changes.entry(key).or_insert_with(first).1[1].clone_from(&conflict.loser.document);
+    /// `identity` tells it from others of its time. The ids of these conflicts sort by their times.
+    pub(crate) fn new(time: CommitTime, identity: &str) -> Self {
+        let name =
+            format!("transaction/{:016x}-{:08x}", time.0, crc32c::crc32c(identity.as_bytes()));
+        Self { name, time, ..Self::default() }
     }
 
-    pub(crate) fn add_batch(&mut self, to: &Address, batch: &Bytes) -> Result<()> {
+    /// Adds the next change of a document.
+    pub(crate) fn add_change(&mut self, to: &Address, id: &Document, conflict: &Conflict) {
+        let key = (to.clone(), id.get("_id").map(key::encode).unwrap_or_default());
+        let first = || (id.clone(), [conflict.winner.document.clone(), None]);
+        self.changes.entry(key).or_insert_with(first).1[1].clone_from(&conflict.loser.document);
+        self.topics.insert(to.topic.clone());
+    }
+
+    /// Adds the records of a batch. Many are written as parts at once, so they take little memory.
+    pub(crate) async fn add_batch(
+        &mut self,
+        regions: &Regions,
+        to: &Address,
+        batch: &Bytes,
+    ) -> Result<()> {
+        self.topics.insert(to.topic.clone());
         for record in records(batch, DecompressLimits::default()).map_err(unavailable)? {
-            self.records
-                .push((to.topic.clone(), describe(to.number, &record.map_err(unavailable)?)));
+            let record = joined(
+                &doc! {"topic": &to.topic},
+                &describe(to.number, &record.map_err(unavailable)?),
+            );
+            self.record_bytes += record.byte_len();
+            self.records.push(record);
+            if self.record_bytes >= DOCUMENT_BYTES_MAX / 2 {
+                let some = doc! {"records": Array::from_iter(std::mem::take(&mut self.records))};
+                let parts = parts_of(&self.name, self.parts, &some);
+                (self.parts, self.record_bytes) = (self.parts + parts.len(), 0);
+                regions.insert_conflicts(0, parts).await?;
+            }
         }
         Ok(())
     }
+}
+
+/// Returns the parts of a conflict that hold a document, numbered from `first`.
+fn parts_of(name: &str, first: usize, contents: &Document) -> Vec<Document> {
+    let part = |(n, bytes)| doc! {"_id": format!("{name}/{n}"), "partOf": name, "bytes": Value::binary(0, bytes)};
+    (first..).zip(contents.as_bytes().chunks(DOCUMENT_BYTES_MAX)).map(part).collect()
 }
 
 impl Regions {
@@ -65,25 +103,19 @@ impl Regions {
         self.core.catalog.borrow().regions().map.name_of(region)
     }
 
-    /// Makes the conflict of a transaction durable. `identity` tells it from others of its time.
-    /// The ids of these conflicts sort by their commit times.
+    /// Makes the conflict of a transaction of this region durable.
     pub(crate) async fn record_transaction(
         &self,
         region: RegionId,
-        identity: &str,
         transaction: Unreplicated,
     ) -> Result<()> {
-        let Unreplicated { time, changes, records, groups } = transaction;
-        let name =
-            format!("transaction/{:016x}-{:08x}", time.0, crc32c::crc32c(identity.as_bytes()));
-        let topics =
-            changes.keys().map(|(topic, _)| topic).chain(records.iter().map(|(topic, _)| topic));
-        let (first, topics) =
-            (topics.clone().next().cloned().unwrap_or_default(), BTreeSet::from_iter(topics));
-        let changes = changes.iter().map(|((topic, _), (id, [before, after]))| {
-            doc! {"topic": topic, "key": id.get("_id"), "before": before.as_ref(), "after": after.as_ref()}
+        let Unreplicated {
+            name, time, topics, changes, records, groups, is_partial, parts, ..
+        } = transaction;
+        let first = topics.first().cloned().unwrap_or_default();
+        let changes = changes.iter().map(|((to, _), (id, [before, after]))| {
+            doc! {"topic": &to.topic, "key": id.get("_id"), "before": before.as_ref(), "after": after.as_ref()}
         });
-        let records = records.iter().map(|(topic, record)| joined(&doc! {"topic": topic}, record));
         let details = doc! {
             "topics": Array::from_iter(topics),
             "region": self.name_of(region),
@@ -91,8 +123,10 @@ impl Regions {
             "changes": Array::from_iter(changes),
             "records": Array::from_iter(records),
             "groups": Array::from_iter(groups),
+            "partial": is_partial,
         };
-        self.insert_conflicts(1, self.documents_of(&first, &name, "transaction", &details)).await
+        self.insert_conflicts(1, self.documents_of(&first, (&name, parts), "transaction", &details))
+            .await
     }
 
     /// Makes the conflict of the document with this `{_id: ...}` durable. `refusal` is the error of
@@ -125,7 +159,7 @@ impl Regions {
             None if role.mode == Mode::Active => (name, "concurrent", details),
             None => (name, "unreplicated", details),
         };
-        self.insert_conflicts(1, self.documents_of(&role.topic, &name, kind, &details)).await
+        self.insert_conflicts(1, self.documents_of(&role.topic, (&name, 0), kind, &details)).await
     }
 
     /// Makes a conflict of each record of a batch that a failover has skipped.
@@ -136,7 +170,7 @@ impl Regions {
             let record = record.map_err(unavailable)?;
             let name = name_of_record(role, &header, record.offset);
             let details = doc! {"record": describe(role.number, &record)};
-            documents.extend(self.documents_of(&role.topic, &name, "unreplicated", &details));
+            documents.extend(self.documents_of(&role.topic, (&name, 0), "unreplicated", &details));
             count += 1;
             self.core.rt.yield_if_needed().await;
         }
@@ -157,11 +191,12 @@ impl Regions {
         self.write_local(CONFLICTS, statements).await.map(drop)
     }
 
-    /// Returns the documents of one conflict: one, or its parts followed by its head.
+    /// Returns the documents of one conflict: one, or its parts followed by its head. The name
+    /// comes with the number of parts that are written already.
     fn documents_of(
         &self,
         topic: &str,
-        name: &str,
+        (name, written): (&str, usize),
         kind: &str,
         details: &Document,
     ) -> Vec<Document> {
@@ -174,18 +209,18 @@ impl Regions {
             "state": "open",
         };
         let whole = joined(&head, details);
-        if whole.byte_len() <= PART_BYTES && Value::from(whole.clone()).depth() < DEPTH_MAX / 2 {
+        if written == 0
+            && whole.byte_len() <= DOCUMENT_BYTES_MAX
+            && Value::from(whole.clone()).depth() < DEPTH_MAX / 2
+        {
             return vec![whole];
         }
         // The parts of two regions must not mix, since their heads differ.
         let whole = joined(&doc! {"_id": name, "topic": topic, "kind": kind}, details);
-        let part = |(n, bytes)| {
-            doc! {"_id": format!("{name}/{n}"), "partOf": name, "bytes": Value::binary(0, bytes)}
-        };
-        let mut all = Vec::from_iter(whole.as_bytes().chunks(PART_BYTES).enumerate().map(part));
+        let mut all = parts_of(name, written, &whole);
         // Lists select and sort by these.
         let time = details.get("time").or_else(|| details.get("loser")?.as_document()?.get("time"));
-        let rest = doc! {"parts": all.len() as i32, "time": time, "topics": details.get("topics")};
+        let rest = doc! {"parts": (written + all.len()) as i32, "time": time, "topics": details.get("topics")};
         all.push(joined(&head, &rest));
         all
     }

@@ -6,7 +6,7 @@
 use crate::{
     Regions,
     logs::CALL_TIMEOUT,
-    messages::{PartitionCall, Result, unavailable, within},
+    messages::{Result, unavailable, within},
 };
 use millpond_metadata::catalog::regions::{Edit, Ends, RegionId, Stream};
 
@@ -32,13 +32,9 @@ impl Regions {
             }
             Result::<_>::Ok(ends)
         };
+        // If a region is lost, the map cancels the change.
         if stream.author().is_some() {
-            let tenure = self.core.catalog.borrow().tenure();
-            let end = self.request_cut(me, tenure, true).await?.end;
-            for region in self.other_regions() {
-                let call = PartitionCall::AwaitApplied { end, saved: true };
-                self.call_region(region, self.journal_of(me)?.call(call)).await?;
-            }
+            self.await_followers().await?;
             return read_ends().await;
         }
         let (ends, behind) = (read_ends().await?, || unavailable("the regions are still merging"));

@@ -9,16 +9,24 @@ use crate::{
 use millpond_bson::ValueRef;
 use millpond_metadata::catalog::{
     Catalog, Namespace, Topic,
-    regions::{Definition, Edit, Lack, Mode, Opening, RegionId, Stream, journal_name, matches},
+    regions::{
+        Definition, Edit, Lack, Mode, Opening, RegionId, Stream, is_internal, journal_name, matches,
+    },
 };
 use millpond_node::meta::Change;
 use millpond_partition::regional::{QUARANTINE_SUFFIX, follows_patterns};
 use millpond_router::{PROJECTION_OPTION, options_of};
 use millpond_runtime::Rt;
-use millpond_wire::messages::DeleteTopic;
+use millpond_wire::messages::{Code, DeleteTopic, Failure};
+use std::time::Duration;
 
 /// The topics that one version of the map adds.
 const ADOPTED_MAX: usize = 32;
+/// How long a change waits until the map has it, and how often it looks.
+const PUBLISH_WITHIN: Duration = Duration::from_secs(10);
+const PUBLISH_POLL: Duration = Duration::from_millis(10);
+/// How long a deletion waits for the other regions.
+const DELETE_WAIT: Duration = Duration::from_secs(2);
 
 /// Returns the source of the projection whose version, view or quarantine a topic is.
 pub(crate) fn source_of<'a>(catalog: &'a Catalog, topic: &Topic) -> Option<&'a Topic> {
@@ -86,14 +94,27 @@ fn stream_for(catalog: &Catalog, topic: &Topic, me: RegionId, id: u64) -> Option
     })
 }
 
+/// Returns the edit that adds a topic to the map, as the stream with this id, if that is due.
+fn adoption(catalog: &Catalog, topic: &Topic, me: RegionId, id: u64) -> Option<Edit> {
+    let is_free =
+        is_local(catalog, topic) && !catalog.regions().map.streams.contains_key(&topic.name);
+    let stream = is_free.then(|| stream_for(catalog, topic, me, id))??;
+    Some(Edit::Replicate(topic.name.clone(), Box::new(stream)))
+}
+
+/// Returns the edit that publishes the definition of a topic, if its home has changed that.
+fn redefinition(topic: &Topic, stream: &Stream, me: RegionId) -> Option<Edit> {
+    let is_owner = stream.home == me && stream.moving_from.is_none();
+    let local = is_owner.then(|| Definition::of(topic, stream.definition.partitions))?;
+    (local != stream.definition).then_some(Edit::Redefine(stream.id, me, local))
+}
+
 impl Regions {
     /// Returns the topics that match a pattern, and could be replicated but are not.
     pub(crate) fn local_topics(&self, pattern: &str) -> Vec<Topic> {
         let catalog = self.core.catalog.borrow();
         let is_meant = |topic: &&Topic| {
-            let is_own =
-                ["admin.", "config.", "local."].iter().any(|it| topic.name.starts_with(it));
-            let is_covered = !is_own
+            let is_covered = !is_internal(&topic.name)
                 && follows_patterns(&catalog, topic)
                 && source_of(&catalog, topic).is_none();
             topic.name == pattern || matches(pattern, &topic.name) && is_covered
@@ -106,16 +127,8 @@ impl Regions {
         let (catalog, Some(me)) = (self.core.catalog.borrow(), self.core.this_region()) else {
             return Vec::new();
         };
-        let is_free = |it: &&Topic| {
-            is_local(&catalog, it) && !catalog.regions().map.streams.contains_key(&it.name)
-        };
-        let edits = catalog.topics().filter(is_free).filter_map(|topic| {
-            let stream = stream_for(&catalog, topic, me, 0)?;
-            Some(Edit::Replicate(
-                topic.name.clone(),
-                Box::new(Stream { id: self.core.rt.rand(), ..stream }),
-            ))
-        });
+        let edits =
+            catalog.topics().filter_map(|topic| adoption(&catalog, topic, me, self.core.rt.rand()));
         edits.take(ADOPTED_MAX).collect()
     }
 
@@ -202,13 +215,85 @@ impl Regions {
         let found = {
             let catalog = self.core.catalog.borrow();
             let stream = catalog.topic_by_id(topic_id).and_then(|topic| catalog.stream_of(topic));
-            stream.filter(|it| it.follows.is_some()).map(|it| (it.id, it.moving_from))
+            stream.filter(|it| it.follows.is_some()).cloned()
         };
         match found {
             None => Ok(false),
-            Some((_, Some(_))) => Err(refused("it cannot be deleted while its home moves")),
-            Some((id, None)) => self.agree(&[Edit::Delete(id)], &[]).await.map(|()| true),
+            Some(Stream { moving_from: Some(_), .. }) => {
+                Err(refused("it cannot be deleted while its home moves"))
+            }
+            Some(it) if it.author().is_some_and(|home| Some(home) != self.core.this_region()) => {
+                Err(refused(format_args!(
+                    "it is deleted in its home region, {}",
+                    self.name_of(it.home)
+                )))
+            }
+            Some(it) => {
+                // Change streams elsewhere get the last changes first, unless their region lags.
+                let _ = within(&self.core.rt, DELETE_WAIT, self.await_followers()).await;
+                self.agree(&[Edit::Delete(it.id)], &[]).await.map(|()| true)
+            }
         }
+    }
+
+    /// Waits until the agent has added a topic to the map, or published its definition. Fails if
+    /// another region's has replaced what a change here has made of it.
+    pub(crate) async fn await_published(&self, topic: &Topic, has_changed: bool) -> Result<()> {
+        let (began, name) = (self.core.rt.mono(), &topic.name);
+        let unknown =
+            |why: String| Err(Failure { code: Code::MaybeDone as i32, ..unavailable(why) });
+        while let Some(edit) = self.unpublished(name) {
+            self.core.catalog.borrow().regions().map.edited(&[edit]).map_err(refused)?;
+            if Duration::from_nanos(self.core.rt.mono() - began) > PUBLISH_WITHIN {
+                return unknown(format!("the regions have not agreed on {name} yet"));
+            }
+            self.core.rt.sleep(PUBLISH_POLL).await;
+        }
+        let (catalog, me) = (self.core.catalog.borrow(), self.core.this_region());
+        let is_replaced = match catalog.stream_of(topic) {
+            Some(it) => {
+                let is_owner = Some(it.home) == me && it.moving_from.is_none();
+                !is_owner && Definition::of(topic, it.definition.partitions) != it.definition
+            }
+            None => {
+                catalog.awaited_rule(topic).is_some()
+                    && catalog.regions().map.streams.contains_key(name)
+            }
+        };
+        if is_replaced && has_changed {
+            return unknown(format!("another region has defined {name} meanwhile"));
+        }
+        Ok(())
+    }
+
+    /// Returns the edit that a topic of this region calls for.
+    fn unpublished(&self, name: &str) -> Option<Edit> {
+        let (catalog, me) = (self.core.catalog.borrow(), self.core.this_region()?);
+        let topic = catalog.topic(name)?;
+        match catalog.stream_of(topic) {
+            Some(stream) => redefinition(topic, stream, me),
+            None => adoption(&catalog, topic, me, self.core.rt.rand()),
+        }
+    }
+
+    /// Forgets the gaps before the records that any region still has, so that the map stays small.
+    pub(crate) async fn forget_gaps(&self) -> Result<()> {
+        let Some(me) = self.core.this_region() else { return Ok(()) };
+        let (mut edits, has_old) =
+            (Vec::new(), |it: &Stream| it.gaps.values().any(|all| all.len() > 1));
+        for (name, stream) in self.streams_where(|it| it.home == me && has_old(it)) {
+            let mut starts = vec![u64::MAX; stream.partitions() as usize];
+            for region in self.other_regions().into_iter().chain([me]) {
+                let all =
+                    within(&self.core.rt, CALL_TIMEOUT, self.progress_in(region, &name, &stream))
+                        .await?;
+                starts.iter_mut().zip(all).for_each(|(least, it)| *least = it.start.0.min(*least));
+            }
+            edits.push(Edit::Trimmed(stream.id, starts));
+        }
+        let changes =
+            self.core.catalog.borrow().regions().map.edited(&edits).is_ok_and(|it| it.is_some());
+        if changes { self.agree(&edits, &[]).await } else { Ok(()) }
     }
 
     /// Publishes what has changed here: the definitions of this home, and the progress of copies.
@@ -243,13 +328,7 @@ impl Regions {
                 stream.author().is_some_and(|it| it != me) && !stream.lacking.contains_key(&me);
             match catalog.topic(name).filter(|topic| catalog.stream_of(topic).is_some()) {
                 Some(topic) if was_split(topic) => edits.push(Edit::Unreplicate(stream.id)),
-                Some(topic) if stream.home == me && stream.moving_from.is_none() => {
-                    let local = Definition::of(topic, stream.definition.partitions);
-                    edits.extend(
-                        (local != stream.definition)
-                            .then_some(Edit::Redefine(stream.id, me, local)),
-                    );
-                }
+                Some(topic) => edits.extend(redefinition(topic, stream, me)),
                 None if is_follower && catalog.plan_copy(name, 0, 1).is_err() => {
                     edits.push(Edit::Lacks(stream.id, me))
                 }

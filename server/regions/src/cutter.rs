@@ -26,7 +26,7 @@ const REST_FACTOR: u64 = 9;
 const AWAITED_REST_FACTOR: u64 = 1;
 /// The longest rest. It bounds what a failover turns into conflicts.
 const REST_MAX: Duration = Duration::from_millis(150);
-/// The usual size up to which the journal is kept for a region that is lost.
+/// The usual size up to which the journal is kept for a region that is lost or stuck.
 const BYTES_MAX: u64 = 8 << 30;
 /// Interval at which a checkpoint is saved, and the journal is trimmed.
 const UPKEEP: Duration = Duration::from_secs(2);
@@ -37,10 +37,10 @@ impl Worker {
         let (from, checkpoint): (Offset, Option<Checkpoint>) =
             self.load_checkpoint().await?.unwrap_or_default();
         let (mut positions, end) = (Positions::default(), self.committed_end().await?);
-        positions.apply(checkpoint.unwrap_or_default());
+        let (checkpoint, mut ledger) = (checkpoint.unwrap_or_default(), Ledger::default());
+        ledger.add(from, self.core.rt.mono(), checkpoint.backlog.iter().copied().collect());
+        positions.apply(checkpoint);
         let (mut cuts, mut parts) = (Reader::new(self, from), Reader::new(self, from));
-        let mut ledger = Ledger::default();
-        ledger.start = from;
         while let Some(cut) = cuts.next_cut(end).await? {
             while let Some(part) = parts.next_part(&cut, end).await? {
                 if let Some(moved) = part.moved {
@@ -50,6 +50,7 @@ impl Worker {
             }
         }
         self.state.own.ledger.replace(ledger);
+        self.state.own.is_loaded.set(true);
         Ok(positions)
     }
 
@@ -170,7 +171,11 @@ impl Worker {
             }
             if candidate.is_none() && latest.borrow().0 > saved {
                 let (end, positions) = &mut *latest.borrow_mut();
-                candidate = Some((*end, positions.checkpoint(&self.core.catalog.borrow())));
+                let (checkpoint, backlog) = (
+                    positions.checkpoint(&self.core.catalog.borrow()),
+                    self.state.own.ledger.borrow().totals(),
+                );
+                candidate = Some((*end, Checkpoint { backlog, ..checkpoint }));
             }
             if let Err(failure) = self.trim(saved).await {
                 tracing::debug!(failure = failure.message, "failed to trim the region's journal");
@@ -199,11 +204,25 @@ impl Worker {
         if start > state.start_offset {
             return log.expire(self.partition.group, start).map_err(unavailable);
         }
-        let is_large = state.bytes > self.core.config.region_journal_bytes_max.unwrap_or(BYTES_MAX)
-            || !log.has_capacity_for(DiskUse::Normal) && log.has_capacity_for(DiskUse::Reserve);
-        if is_large && !lost.is_empty() {
+        let is_large = state.bytes > self.core.config.region_journal_bytes_max.unwrap_or(BYTES_MAX);
+        let is_disk_low =
+            !log.has_capacity_for(DiskUse::Normal) && log.has_capacity_for(DiskUse::Reserve);
+        let is_last =
+            |id: &&RegionId| receipt(id).saved <= state.start_offset && saved > state.start_offset;
+        let is_dropped = |id: &&RegionId| match lost.contains(id) {
+            true => is_large || is_disk_low,
+            // A region that responds, but keeps failing to apply the journal.
+            false => {
+                is_large
+                    && lost.is_empty()
+                    && is_last(id)
+                    && self.partition.regional.foreign_problem(self.core.rt.mono()).is_some()
+            }
+        };
+        let lost = Vec::from_iter(readers.iter().filter(is_dropped).copied());
+        if !lost.is_empty() {
             tracing::warn!(
-                "the journal is too large to keep for lost regions; they will copy the topics"
+                "the journal is too large to keep for regions that lag; they will copy the topics"
             );
             self.regions
                 .agree(&Vec::from_iter(lost.iter().map(|id| Edit::Drop(me, *id))), &[])

@@ -43,6 +43,12 @@ impl Regions {
         all.filter(|id| me.is_some_and(|me| me != *id)).collect()
     }
 
+    /// Those of them that are not lost.
+    pub(crate) fn live_regions(&self) -> Vec<RegionId> {
+        let is_live = |id: &RegionId| self.core.catalog.borrow().regions().map.is_live(*id);
+        self.other_regions().into_iter().filter(is_live).collect()
+    }
+
     async fn send_heartbeat(&self, peer: RegionId) -> Result<()> {
         let version = || self.core.catalog.borrow().regions().map.version;
         let (sent, address) = (self.core.rt.mono(), self.contacts.get(peer).address);

@@ -42,6 +42,7 @@ impl Worker {
                 break cut;
             }
         };
+        self.persist(async || self.copy_indexes().await).await;
         if stage == Lack::Joining {
             // Until then, the copy may be ahead of the others.
             self.persist(async || self.regions.await_applied(home, cut, true).await).await;

@@ -3,6 +3,7 @@
 use crate::{Regions, confirm::unconfirmed, contacts::Contacts, forward::foreign_home};
 use bytes::Bytes;
 use millpond_calls::CallClass;
+use millpond_metadata::catalog::Topic;
 use millpond_node::{Core, Home, NodeConfig, RegionalAppend, shared::Identity};
 use millpond_partition::{NodeError, Produced};
 use millpond_resources::MemoryPermit;
@@ -74,6 +75,16 @@ impl Home for CoreHome {
     ) -> LocalBoxFuture<'static, Result<bool, Failure>> {
         let regions = self.regions(core);
         Box::pin(async move { regions.delete_copies(topic_id).await })
+    }
+
+    fn await_published(
+        &self,
+        core: &Rc<Core>,
+        topic: Topic,
+        has_changed: bool,
+    ) -> LocalBoxFuture<'static, Result<(), Failure>> {
+        let regions = self.regions(core);
+        Box::pin(async move { regions.await_published(&topic, has_changed).await })
     }
 
     fn has_lease(&self, core: &Core) -> bool {

@@ -44,6 +44,8 @@ pub(crate) struct Part {
     /// Whether any of them belongs to a transaction, and whether the last goes on in the next part.
     pub(crate) has_transactions: bool,
     pub(crate) is_continued: bool,
+    /// The first shards of collections whose indexes may have changed, with all specifications.
+    pub(crate) indexes: Vec<(Address, Vec<Document>)>,
     /// Records of plain topics.
     pub(crate) pieces: Vec<(Address, Piece)>,
     /// The progress of projections.
@@ -61,6 +63,8 @@ pub(crate) struct Checkpoint {
     /// A hash of the regions and the streams. When that changes, all offsets are sent again.
     pub(crate) audience: u64,
     pub(crate) positions: Vec<(GroupId, Position)>,
+    /// In one that is saved: the records of each stream that a region has not applied.
+    pub(crate) backlog: Vec<(u64, u64)>,
 }
 
 /// How far a journal has come in one log.
@@ -77,9 +81,9 @@ pub(crate) struct Position {
 proto_structs! {
     Part {
         1: version, 2: after, 3: changes, 4: has_transactions, 5: is_continued, 6: pieces,
-        7: progress, 8: offsets, 9: moved, 10: counts,
+        7: progress, 8: offsets, 9: moved, 10: counts, 11: indexes,
     }
-    Checkpoint { 1: audience, 2: positions }
+    Checkpoint { 1: audience, 2: positions, 3: backlog }
     Position { 1: epoch, 2: start, 3: stable, 4: next }
 }
 

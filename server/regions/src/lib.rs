@@ -14,7 +14,8 @@
 //!   one, [`agent`] acts on it for the whole region: [`moves`] homes, makes [`copies`], lets
 //!   modes [`convert`], and shares the users and ACLs, its [`access`]
 //! - partitions: [`supervisor`] gives each a [`worker`], whose [`state`] calls can see; it pulls
-//!   [`topics`] and [`collections`] from a [`source`], in active mode or for their [`history`]
+//!   [`topics`] and [`collections`] from a [`source`], in active mode or for their [`history`];
+//!   [`indexes`] follow the home
 //! - journals: [`journal`] is their format; the [`cutter`] passes the [`barrier`] and lets
 //!   [`collect`] read the local [`logs`]; [`push`] sends the result; the [`applier`] applies it
 //! - failovers: [`revert`] undoes what one has left behind; [`conflicts`] keeps what loses, unless
@@ -41,6 +42,7 @@ mod forward;
 mod heartbeat;
 mod history;
 mod home;
+mod indexes;
 mod journal;
 mod logs;
 mod messages;

@@ -52,7 +52,7 @@ pub(crate) enum Call {
     AccessDigest,
     /// Returns those whose buckets have other digests than these, as JSON.
     Access(Vec<u64>),
-    /// Returns the specifications of a collection's indexes.
+    /// Returns the specifications of the indexes of the collection that has this topic.
     Indexes(String),
     /// Returns whether all of these offsets of a group are dealt with.
     ImportOffsets(String, Vec<GroupPosition>),
@@ -254,7 +254,8 @@ pub(crate) struct Progress {
     pub(crate) revision: u64,
     /// What the other regions lack of the streams that travel in this partition.
     pub(crate) lags: Vec<Backlog>,
-    /// The end of the log.
+    /// The start and the end of the log.
+    pub(crate) start: Offset,
     pub(crate) end: Offset,
     /// For the journal of a region that is failing over: its end, once the heir has all of it.
     pub(crate) drained: Option<Offset>,
@@ -263,7 +264,7 @@ pub(crate) struct Progress {
     pub(crate) has_joined: bool,
     /// For a region's own journal: for how long a partition without a leader has prevented cuts.
     pub(crate) leaderless_ms: u64,
-    /// For a journal: its start. Otherwise the offset before which all other regions have the log.
+    /// In active mode: the offset before which all other regions have the log.
     pub(crate) received: Offset,
     /// Whether the log extends beyond all gaps, so that its records in them are conflicts.
     pub(crate) has_passed_gaps: bool,
@@ -284,6 +285,8 @@ pub(crate) struct Backlog {
 pub(crate) struct GroupPosition {
     pub(crate) group: String,
     pub(crate) topic: String,
+    /// The id of its stream. A later topic may have the name.
+    pub(crate) stream: u64,
     pub(crate) partition: u32,
     pub(crate) offset: u64,
     pub(crate) metadata: String,
@@ -297,14 +300,22 @@ impl From<CommittedOffset> for GroupPosition {
         CommittedOffset { group, position, committed_ms, producer_id, .. }: CommittedOffset,
     ) -> Self {
         let Position { topic, partition, offset, metadata, .. } = position;
-        Self { group, topic, partition, offset, metadata, committed_ms, producer_id }
+        Self { group, topic, stream: 0, partition, offset, metadata, committed_ms, producer_id }
     }
 }
 
 impl From<GroupPosition> for CommittedOffset {
     fn from(from: GroupPosition) -> Self {
-        let GroupPosition { group, topic, partition, offset, metadata, committed_ms, producer_id } =
-            from;
+        let GroupPosition {
+            group,
+            topic,
+            partition,
+            offset,
+            metadata,
+            committed_ms,
+            producer_id,
+            ..
+        } = from;
         let position = Position { topic, partition, offset, metadata, leader_epoch: None };
         Self { group, position, committed_ms, producer_id, is_imported: true }
     }
@@ -344,11 +355,12 @@ proto_structs! {
     Appended { 1: base_offset, 2: duplicate, 3: append_time_ms, 4: start_offset }
     Progress {
         1: revision, 2: lags, 3: end, 4: drained, 5: has_copied, 6: has_joined, 7: leaderless_ms,
-        8: received, 9: has_passed_gaps, 10: problem,
+        8: received, 9: has_passed_gaps, 10: problem, 11: start,
     }
     Backlog { 1: stream, 2: region, 3: records, 4: ms }
     GroupPosition {
         1: group, 2: topic, 3: partition, 4: offset, 5: metadata, 6: committed_ms, 7: producer_id,
+        8: stream,
     }
 }
 

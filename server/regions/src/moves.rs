@@ -147,8 +147,7 @@ impl Regions {
         if stalled.unwrap_or(Duration::from_nanos(now - first)) < STALLED_MAX {
             return Ok(());
         }
-        let is_live = |id: &RegionId| self.core.catalog.borrow().regions().map.is_live(*id);
-        for region in self.other_regions().into_iter().filter(is_live) {
+        for region in self.live_regions() {
             if !leaderless(region).await?.is_zero() {
                 return Ok(());
             }

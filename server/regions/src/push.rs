@@ -5,13 +5,14 @@
 
 use crate::{
     messages::{PartitionCall, Piece, Pull, Push, Receipt, Result, unavailable, within},
-    worker::Worker,
+    worker::{PROBLEM_AFTER, Worker},
 };
 use bytes::Bytes;
 use futures_lite::future::or;
 use millpond_metadata::catalog::regions::RegionId;
 use millpond_router::concurrent::run_until_true;
 use millpond_runtime::{Offset, Rt, SchedulingClass, rt::timeout};
+use millpond_wire::messages::Failure;
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeSet,
@@ -35,7 +36,7 @@ const IDLE_POLL: Duration = Duration::from_secs(2);
 #[derive(Default)]
 struct Window {
     bytes: Cell<usize>,
-    has_failed: Cell<bool>,
+    failure: Cell<Option<Failure>>,
 }
 
 impl Worker {
@@ -43,13 +44,16 @@ impl Worker {
     pub(crate) fn committed(&self) -> Offset {
         let end = self.partition.state().map(|it| it.high_watermark).unwrap_or_default();
         let needed = self.role.peers_of_majority();
+        let is_removed = self.role.former_home.is_none()
+            && !self.role.peers.contains(&self.role.home)
+            && self.role.home != self.role.me;
         let known = if self.role.writes() {
             let mut held =
                 Vec::from_iter(self.state.own.receipts.borrow().values().map(|it| it.held));
             held.sort_unstable_by(|a, b| b.cmp(a));
             needed.checked_sub(1).map_or(end, |last| held.get(last).copied().unwrap_or_default())
-        } else if needed <= 1 {
-            // The region from which this one has it makes the majority.
+        } else if needed <= 1 || is_removed {
+            // The region from which this one has it makes the majority, or no heir can miss it.
             end
         } else {
             self.state.committed.get()
@@ -59,12 +63,21 @@ impl Worker {
 
     /// Sends the region's own journal to another. Never returns.
     pub(crate) async fn push_to(&self, peer: RegionId) {
-        let rt = &self.core.rt;
+        let (rt, mut worked_at) = (&self.core.rt, self.core.rt.mono());
         loop {
-            if self.regions.contacts.get(peer).is_reachable(rt.mono())
-                && let Err(failure) = self.push_until_failure(peer).await
-            {
-                tracing::debug!(region = peer, failure.message, "failed to send the journal");
+            let receipt = || self.state.own.receipts.borrow().get(&peer).map(|it| it.held);
+            let before = receipt();
+            let pushed = match self.regions.contacts.get(peer).is_reachable(rt.mono()) {
+                true => self.push_until_failure(peer).await,
+                false => Ok(()),
+            };
+            match pushed {
+                Err(failure) if receipt() == before => {
+                    tracing::debug!(region = peer, failure.message, "failed to send the journal");
+                    let is_lasting = Duration::from_nanos(rt.mono() - worked_at) > PROBLEM_AFTER;
+                    self.note_problem_in(peer, is_lasting.then_some(failure.message));
+                }
+                _ => worked_at = rt.mono(),
             }
             rt.sleep(BEHIND_POLL / 2).await;
         }
@@ -74,7 +87,8 @@ impl Worker {
         let (rt, window) = (&self.core.rt, Rc::new(Window::default()));
         let mut next = self.push(peer, Piece::default()).await?;
         let (mut sent_at, mut announced) = (rt.mono(), Offset(0));
-        while !window.has_failed.get() && self.regions.contacts.get(peer).is_reachable(rt.mono()) {
+        while self.regions.contacts.get(peer).is_reachable(rt.mono()) {
+            window.failure.take().map_or(Ok(()), Err)?;
             let (state, committed) = (self.partition.state()?, self.committed());
             let (from, start) = (next.max(state.start_offset), state.start_offset);
             let applied = self.state.own.receipts.borrow().get(&peer).map(|it| it.applied);
@@ -98,7 +112,7 @@ impl Worker {
                 let pushed =
                     this.push(peer, Piece { from, next, batches: read.batches, start }).await;
                 window.bytes.update(|all| all - bytes);
-                window.has_failed.update(|had| had || pushed.is_err());
+                window.failure.set(window.failure.take().or(pushed.err()));
                 this.state.notify();
             });
             rt.yield_if_needed().await;
@@ -158,17 +172,12 @@ impl Worker {
                 && !self.core.catalog.borrow().regions().map.must_revert(owner)
         };
         loop {
-            // The journal of a removed region ends for good at its last gap.
-            let is_final = !self.role.peers.contains(&owner)
-                && self.role.former_home.is_none()
-                && self.partition.has_passed_gaps();
+            let end = self.partition.state().map(|it| it.end_offset).ok();
             let pulled = match self.source() {
-                Ok(source) if !is_pushed() && !is_final => {
-                    self.pull_journal(source, None).await.is_ok()
-                }
-                _ => false,
+                Ok(source) if !is_pushed() => self.pull_journal(source, None).await.ok(),
+                _ => None,
             };
-            if !pulled {
+            if pulled.is_none() || pulled == end {
                 self.core.rt.sleep(BEHIND_POLL).await;
             }
         }

@@ -14,7 +14,7 @@ use crate::{
     conflicts::Unreplicated,
     journal::PART_BYTES,
     logs::{CALL_TIMEOUT, Covered, Kind, Member, is_copy},
-    messages::{Address, Call, LogCall, Result, unavailable, within},
+    messages::{Address, Backlog, Call, LogCall, Result, unavailable, within},
     stored::upsert,
     worker::Worker,
 };
@@ -22,19 +22,20 @@ use bytes::Bytes;
 use millpond_batch::{Header, Marker};
 use millpond_bson::doc;
 use millpond_coordinator::CommittedOffset;
-use millpond_metadata::catalog::{OFFSETS, OUTBOX, PROJECTIONS, regions::Edit};
+use millpond_metadata::catalog::{CONFLICTS, OFFSETS, OUTBOX, PROJECTIONS, Topic, regions::Edit};
 use millpond_partition::regional::Role;
-use millpond_runtime::{GroupId, Offset};
+use millpond_runtime::{GroupId, Offset, Rt};
 use millpond_shard::{
     Action, CommitTime, Modify, SessionId, TransactionId,
     record::{Change, ChangeKind, Copied, decode_prepared},
     shipping::Shipped,
-    transaction::GroupOffset,
+    transaction::{GroupOffset, Outputs},
     version::{Conflict, Policy, Stamp, Version, Versioned},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
+    time::Duration,
 };
 
 /// A commit that the failover has left behind.
@@ -54,6 +55,10 @@ struct Effects {
     changes: Vec<(usize, Offset)>,
     batches: Vec<(usize, Offset)>,
     offsets: Vec<GroupOffset>,
+    /// Whether it has further ones, which are not reverted.
+    is_partial: bool,
+    /// The number of batches that its events were published in.
+    event_batches: usize,
 }
 
 /// All that the logs have after the cut. It takes about 200 bytes for each commit.
@@ -83,12 +88,29 @@ impl Worker {
             commits = count,
             "this region has reverted what a failover has left behind; see `millpond region conflicts list`"
         );
+        // The status is healthy after the edit, so the other regions should list the conflicts by then.
+        let _ = within(&self.core.rt, 2 * CALL_TIMEOUT, self.await_conflicts()).await;
         let edit = [Edit::Reverted(self.role.me, self.core.catalog.borrow().tenure())];
         self.persist(async || {
             self.check_current()?;
             self.regions.agree(&edit, &[]).await
         })
         .await;
+    }
+
+    /// Waits until the regions within reach have the conflicts of this one.
+    async fn await_conflicts(&self) -> Result<()> {
+        let Self { core, regions, .. } = self;
+        let stream =
+            core.catalog.borrow().regions().map.streams.get(CONFLICTS).map_or(0, |it| it.id);
+        let address = Address { topic: CONFLICTS.into(), stream, number: 0 };
+        let is_behind = |it: &Backlog| {
+            it.records > 0 && regions.contacts.get(it.region).is_reachable(core.rt.mono())
+        };
+        while regions.progress_at(address.clone()).await?.lags.iter().any(is_behind) {
+            core.rt.sleep(Duration::from_millis(20)).await;
+        }
+        Ok(())
     }
 
     async fn revert(&self, positions: &Positions, barrier: &mut Barrier) -> Result<usize> {
@@ -169,11 +191,12 @@ impl Tail<'_> {
                         .iter()
                         .map(|it| (it.publisher.id, it.publisher.epoch as i16));
                     self.publishers.extend(publishers.map(|it| (it, prepared.id)));
-                    self.commits
-                        .entry(Commit::Documents(prepared.id))
-                        .or_default()
-                        .offsets
-                        .extend(outputs.offsets);
+                    let is_partial =
+                        self.reaches_further(&prepared.manifest.participants, &outputs);
+                    let effects = self.commits.entry(Commit::Documents(prepared.id)).or_default();
+                    effects.event_batches += outputs.events.len();
+                    effects.offsets.extend(outputs.offsets);
+                    effects.is_partial |= is_partial;
                 }
                 let Some(stream) =
                     voided.map(|it| it.address.stream).filter(|it| !is_copy(&change, *it))
@@ -196,6 +219,34 @@ impl Tail<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether a transaction has written to anything that the failover has not taken.
+    fn reaches_further(&self, participants: &[GroupId], outputs: &Outputs) -> bool {
+        let catalog = self.worker.core.catalog.borrow();
+        let is_voided = |topic: &Topic| {
+            catalog
+                .stream_of(topic)
+                .is_some_and(|it| catalog.regions().map.is_voided(self.worker.role.me, it))
+        };
+        let shards = participants.iter().map(|group| Some(catalog.partition_of(*group)?.0));
+        let mut all =
+            shards.chain(outputs.events.iter().map(|it| catalog.topic_by_id(it.topic_id)));
+        // The server's own collections only hold locks and states.
+        !all.all(|topic| topic.is_some_and(|it| is_voided(it) || it.name.starts_with("config.")))
+    }
+
+    /// Whether records after the cut are gone, by retention or with their topic.
+    fn lacks_records(&self) -> bool {
+        let has_lost = |(log, _): (&Covered, _)| {
+            let mark = &self.passed.marks[&log.group];
+            mark.start > self.positions.of(log, mark).stable
+        };
+        let catalog = self.worker.core.catalog.borrow();
+        let (map, me) = (&catalog.regions().map, self.worker.role.me);
+        let left = map.topics().filter(|(_, it)| map.is_voided(me, it)).count();
+        map.journals.get(&me).is_some_and(|it| it.voided.len() > left)
+            || self.voided().any(has_lost)
     }
 
     /// Finds the batches of transactions, and makes conflicts of the others.
@@ -342,7 +393,10 @@ impl Tail<'_> {
         changes: &[(usize, VoidChange)],
     ) -> Result<()> {
         let regions = &self.worker.regions;
-        let mut transaction = Unreplicated { time: effects.time, ..Unreplicated::default() };
+        let mut transaction = Unreplicated::new(effects.time, &format!("{commit:?}"));
+        // Retention may have deleted some of its records.
+        transaction.is_partial =
+            effects.is_partial || effects.batches.len() < effects.event_batches;
         match (commit, changes) {
             // The heir computes its results again.
             (Commit::Documents(id), _) if id.session.user == SessionId::PROJECTIONS => {
@@ -362,18 +416,21 @@ impl Tail<'_> {
             _ => {}
         }
         for (index, VoidChange { id, conflict, .. }) in changes {
-            transaction.add_change(&self.member(*index)?.1.topic, id, conflict);
+            transaction.add_change(self.member(*index)?.1, id, conflict);
         }
         for (index, offset) in &effects.batches {
             let (group, address, _) = self.member(*index)?;
             let piece = regions.read_piece(group, &mut (*offset..offset.plus(1))).await?;
-            piece.batches.first().map(|batch| transaction.add_batch(address, batch)).transpose()?;
+            if let Some(batch) = piece.batches.first() {
+                transaction.add_batch(regions, address, batch).await?;
+            }
         }
         transaction.groups.extend(effects.offsets.iter().map(|it| it.group.clone()));
         if let Commit::Producer(id, _) = commit {
             transaction.groups.extend(self.groups_of(id as u64).await?);
+            transaction.is_partial = self.lacks_records();
         }
-        regions.record_transaction(self.worker.role.me, &format!("{commit:?}"), transaction).await
+        regions.record_transaction(self.worker.role.me, transaction).await
     }
 
     /// Returns the groups whose offsets a producer has committed last, after the cut.

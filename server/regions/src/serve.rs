@@ -14,7 +14,7 @@ use bytes::Bytes;
 use millpond_batch::{Header, Marker};
 use millpond_metadata::{
     catalog::{
-        Namespace, Topic,
+        Topic,
         regions::{self, RegionId, journal_owner},
     },
     keyed::Record,
@@ -65,12 +65,10 @@ impl Regions {
             }
             Call::AccessDigest => Ok(Reply::of(&self.access_digest())),
             Call::Access(digests) => self.serve_access(&digests).await,
-            Call::Indexes(name) => {
-                let namespace = Namespace::parse(&name).map_err(refused)?;
-                Ok(Reply::of(
-                    &documents.indexes().index_specs(&namespace).await.map_err(unavailable)?,
-                ))
+            Call::Indexes(topic) if self.core.route(&topic).is_none() => {
+                Err(unavailable("no such topic"))
             }
+            Call::Indexes(topic) => Ok(Reply::of(&self.index_specs(&topic).await?)),
             Call::Round(version, step) => Ok(Reply::of(&self.serve_round(version, step).await?)),
             Call::Log(group, call) => Box::pin(self.execute_at_log(group, call)).await,
             Call::ResetOffsets(group, records) => {

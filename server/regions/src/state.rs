@@ -49,6 +49,8 @@ pub(crate) struct Copy {
 /// The state of the region's own journal.
 #[derive(Default)]
 pub(crate) struct Own {
+    /// Whether the ledger has the cuts of earlier leaders.
+    pub(crate) is_loaded: Cell<bool>,
     /// Whether a log has grown, and whether a caller waits, since the last cut began.
     pub(crate) is_due: Cell<bool>,
     pub(crate) is_awaited: Cell<bool>,
@@ -107,8 +109,6 @@ impl State {
 /// The number of records that each stream has in the recent cuts of a journal.
 #[derive(Default)]
 pub(crate) struct Ledger {
-    /// The offset from which it has the cuts.
-    pub(crate) start: Offset,
     cuts: VecDeque<Entry>,
 }
 
@@ -136,6 +136,12 @@ impl Ledger {
     /// Forgets the cuts that end up to `applied`.
     pub(crate) fn release(&mut self, applied: Offset) {
         while self.cuts.pop_front_if(|it| it.end <= applied).is_some() {}
+    }
+
+    /// Returns the number of records that each stream has in all its cuts.
+    pub(crate) fn totals(&self) -> Vec<(u64, u64)> {
+        let all = self.backlogs(0, Offset(0), Nanos::MAX);
+        all.into_iter().map(|it| (it.stream, it.records)).collect()
     }
 
     /// Returns what a region lacks that has applied the journal up to an offset.

@@ -166,9 +166,7 @@ impl Regions {
                                 self.other_regions().into_iter().map(|id| (id, Lag::default())),
                             );
                         }
-                        let is_own = |it: &&Backlog| {
-                            it.stream == stream.id || journal.is_some() && it.stream == 0
-                        };
+                        let is_own = |it: &&Backlog| it.stream == stream.id;
                         add_lags(&mut lag, all.clone().flat_map(|it| &it.lags).filter(is_own));
                         let reverting = map
                             .regions
@@ -306,10 +304,11 @@ impl Worker {
         let complete = |peer| self.state.complete.borrow().get(peer).copied().unwrap_or_default();
         let is_journal = journal_owner(&role.topic).is_some();
         let is_held = role.former_home.is_some() && self.partition.has_open_transaction();
+        let is_loading = is_journal && role.writes() && !self.state.own.is_loaded.get();
         let has_history = |stage| self.state.has_history.get() && role.lack == Some(stage);
         let lags = role.peers.iter().filter(|_| role.writes()).flat_map(|peer| match role.mode {
             Mode::Active => vec![self.backlog_of(*peer, start, end)],
-            _ if is_journal => self.backlogs_in_journal(*peer, end),
+            _ if is_journal => self.backlogs_in_journal(*peer),
             _ => Vec::new(),
         });
         Progress {
@@ -320,16 +319,14 @@ impl Worker {
             has_copied: has_history(Lack::Copying),
             has_joined: has_history(Lack::Joining),
             leaderless_ms: self.leaderless() / MILLISECOND,
-            received: if is_journal {
-                start
-            } else {
-                role.peers.iter().map(complete).fold(end, Offset::min)
-            },
+            start,
+            received: role.peers.iter().map(complete).fold(end, Offset::min),
             has_passed_gaps: self.partition.has_passed_gaps(),
             problem: regional
                 .problem()
                 .or_else(|| regional.foreign_problem(now))
-                .or(is_held.then(|| HELD.into())),
+                .or(is_held.then(|| HELD.into()))
+                .or(is_loading.then(|| "its journal is loading".into())),
         }
     }
 
@@ -347,16 +344,13 @@ impl Worker {
         }
     }
 
-    /// Returns what a region has not applied of the journal. If that is older than the leader, and
-    /// so has no counts, one record of the stream 0 stands for it.
-    fn backlogs_in_journal(&self, region: RegionId, end: Offset) -> Vec<Backlog> {
-        let (own, now) = (&self.state.own, self.core.rt.mono());
-        let applied = own.receipts.borrow().get(&region).map(|it| it.applied).unwrap_or_default();
-        let mut all = own.ledger.borrow().backlogs(region, applied, now);
-        if applied < end.min(own.ledger.borrow().start) {
-            let ms = self.regions.contacts.get(region).silence(now) / MILLISECOND;
-            all.push(Backlog { stream: 0, region, records: 1, ms });
-        }
-        all
+    /// Returns what a region has not applied of the journal.
+    fn backlogs_in_journal(&self, region: RegionId) -> Vec<Backlog> {
+        let applied = self.state.own.receipts.borrow().get(&region).map(|it| it.applied);
+        self.state.own.ledger.borrow().backlogs(
+            region,
+            applied.unwrap_or_default(),
+            self.core.rt.mono(),
+        )
     }
 }

@@ -142,7 +142,7 @@ impl Worker {
             (_, Mode::Active, false) if role.writes() => {}
             (_, Mode::Active, false) => self.follow_lane().await,
             _ if role.is_voided => {}
-            (_, _, true) => _ = zip(self.copy_history(), self.follow_indexes()).await,
+            (_, _, true) => self.copy_history().await,
             (_, _, false) => _ = zip(self.copy_history(), self.withdraw_retried()).await,
         }
     }

@@ -75,6 +75,13 @@ impl Worker {
 
     /// Appends what the log lacks of a piece that begins within it, without waiting for the commit.
     pub(crate) async fn extend(&self, piece: &Piece) -> Result<()> {
+        // The markers of the transactions that are open here may be among the deleted records.
+        while self.partition.state()?.end_offset < piece.start
+            && let Some(marker) = abortion(&self.partition)
+        {
+            self.check_current()?;
+            self.append_copy(marker)?;
+        }
         for batch in &piece.batches {
             let header = check(batch).map_err(unavailable)?;
             if header.count > 0 {

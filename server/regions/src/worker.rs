@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// How long failures last before they are reported. Elections and moves are shorter.
-const PROBLEM_AFTER: Duration = Duration::from_secs(5);
+pub(crate) const PROBLEM_AFTER: Duration = Duration::from_secs(5);
 /// Size of a read of the partition's own log.
 const READ_BYTES: usize = 256 << 10;
 

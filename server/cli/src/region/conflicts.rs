@@ -2,7 +2,7 @@
 
 use super::{
     request,
-    transaction::{self, Merge, malformed},
+    transaction::{self, Merge, malformed, value_at},
 };
 use crate::{
     documents::metadata::to_json,
@@ -55,9 +55,9 @@ pub(crate) struct List {
 #[derive(Args)]
 #[command(after_help = "\
 A transaction is applied as a whole or not at all, and only in its home. Each
-field that it has changed must still have its earlier value, unless --counter,
---set or --force decide. Several conflicts are applied in the order of their
-writes.
+field that a failover has taken back must still have its earlier value, unless
+--counter, --set or --force decide. Several conflicts are applied in the order
+of their writes.
 
 Examples:
   millpond region conflicts apply transaction/19b6a1c2f0000001-5f2a9c01
@@ -170,11 +170,25 @@ impl Apply {
         } else if ids.is_empty() {
             out.note("there are no such conflicts");
         }
-        for id in ids {
-            apply(remote, id, &self.merge).await?;
-            close(&remote.client, id, "applied", out).await?;
+        let mut failures = Vec::new();
+        for id in &ids {
+            match apply(remote, id, &self.merge, !self.all).await {
+                Ok(()) => close(&remote.client, id, "applied", out).await?,
+                Err(failed) => failures.push(failed),
+            }
         }
-        Ok(())
+        failures.iter().skip(1).for_each(|it| out.note(&it.message));
+        let (count, Some(mut first)) = (failures.len(), failures.into_iter().next()) else {
+            return Ok(());
+        };
+        if ids.len() > 1 {
+            first.message = format!(
+                "{count} of {} conflicts stay open; the first: {}",
+                ids.len(),
+                first.message
+            );
+        }
+        Err(first)
     }
 }
 
@@ -198,7 +212,16 @@ async fn load(client: &Client, id: &str) -> Result<Document> {
         let part = find(&format!("{id}/{n}")).await?;
         bytes.extend(part.get_binary_generic("bytes").map_err(malformed)?);
     }
-    conflict.extend(Document::from_reader(&bytes[..]).map_err(malformed)?);
+    // The parts hold a sequence of documents. Each adds to the records.
+    let (mut left, mut records) = (&bytes[..], Vec::new());
+    while !left.is_empty() {
+        conflict.extend(Document::from_reader(&mut left).map_err(malformed)?);
+        records.extend(conflict.get_array_mut("records").map(std::mem::take).unwrap_or_default());
+    }
+    conflict
+        .get_array_mut("records")
+        .into_iter()
+        .for_each(|all| *all = std::mem::take(&mut records));
     Ok(conflict)
 }
 
@@ -232,7 +255,8 @@ async fn close(client: &Client, id: &str, state: &str, out: &mut Out) -> Result 
     out.either(&json!({"id": id, "state": state}), format!("{state} {id}"))
 }
 
-async fn apply(remote: &Remote, id: &str, merge: &Merge) -> Result {
+/// Applies one conflict, which the operator has named or not.
+async fn apply(remote: &Remote, id: &str, merge: &Merge, is_named: bool) -> Result {
     let (conflict, force) = (load(&remote.client, id).await?, merge.force);
     let state = conflict.get_str("state").map_err(malformed)?;
     if state == "applying" && !force {
@@ -242,15 +266,38 @@ async fn apply(remote: &Remote, id: &str, merge: &Merge) -> Result {
     if state != "open" && !force {
         return Err(Fail::new(format!("{id} is already {state}"), "give --force to apply it"));
     }
-    if conflict.get_str("kind").is_ok_and(|kind| kind == "transaction") {
-        return transaction::apply(&remote.client, &conflict, merge).await;
+    if let Some(caveat) = transaction::caveat_of(&conflict).filter(|_| !force || !is_named) {
+        return Err(Fail::new(
+            format!("{id} {caveat}"),
+            "dismiss it, or apply it by its id with --force",
+        ));
+    }
+    let is_change = conflict.contains_key("loser")
+        && conflict.get_str("kind").is_ok_and(|it| it == "unreplicated");
+    if is_change || conflict.contains_key("records") {
+        let has_changes = transaction::items(&conflict, "changes").next().is_some();
+        return match transaction::apply(&remote.client, &conflict, merge).await {
+            // A producer's transaction can be larger than one on documents.
+            Err(failed) if !has_changes && failed.message.contains("(code 257)") => {
+                if !force {
+                    let advice = "give --force to produce its records without a transaction";
+                    return Err(Fail::new(
+                        format!("{id} is too large for one transaction"),
+                        advice,
+                    ));
+                }
+                claim(&remote.client, id, state).await?;
+                produce(remote, "", transaction::items(&conflict, "records")).await
+            }
+            result => result,
+        };
     }
     let topic = conflict.get_str("topic").map_err(malformed)?;
     match conflict.get_document("record") {
         Ok(_) if !force && has_applied_twin(&remote.client, id).await? => Ok(()),
         Ok(record) => {
             claim(&remote.client, id, state).await?;
-            produce(remote, topic, record).await
+            produce(remote, topic, [record].into_iter()).await
         }
         Err(_) => write_loser(&remote.client, topic, &conflict, force).await,
     }
@@ -275,39 +322,44 @@ async fn has_applied_twin(client: &Client, id: &str) -> Result<bool> {
     Ok(conflicts(client).find_one(doc! {"_id": ids, "state": "applied"}).await?.is_some())
 }
 
-async fn produce(remote: &Remote, topic: &str, record: &Document) -> Result {
+/// Produces records, to `topic` unless they name their own.
+async fn produce(remote: &Remote, topic: &str, records: impl Iterator<Item = &Document>) -> Result {
     let bytes = |of: &Document, field| of.get_binary_generic(field).ok().cloned().map(Bytes::from);
     let header = |it: &Document| (bytes(it, "key").unwrap_or_default(), bytes(it, "value"));
-    let headers = record.get_array("headers").map_err(malformed)?;
-    let outgoing = Outgoing {
-        topic,
-        partition: Some(record.get_i32("partition").map_err(malformed)? as u32),
-        time_ms: record.get_i64("timestamp").ok(),
-        key: bytes(record, "key"),
-        value: bytes(record, "value"),
-        headers: headers.iter().filter_map(Bson::as_document).map(header).collect(),
-    };
     let mut producer = remote.producer(&ProducerOptions::default()).await?;
-    producer.send(outgoing).await?;
+    for record in records {
+        let outgoing = Outgoing {
+            topic: record.get_str("topic").unwrap_or(topic),
+            partition: Some(record.get_i32("partition").map_err(malformed)? as u32),
+            time_ms: record.get_i64("timestamp").ok(),
+            key: bytes(record, "key"),
+            value: bytes(record, "value"),
+            headers: transaction::items(record, "headers").map(header).collect(),
+        };
+        producer.send(outgoing).await?;
+    }
     producer.finish().await
 }
 
 /// Writes the losing side of a conflict. Unless forced, a later write is not overwritten.
 async fn write_loser(client: &Client, topic: &str, conflict: &Document, force: bool) -> Result {
-    let collection =
-        client.collection::<Document>(request::report(client).await?.namespace_of(topic));
+    let report = request::report(client).await?;
+    let (namespace, sides) = (report.namespace_of(topic), Sides::of(conflict)?);
+    let (collection, shard_key) = (
+        client.collection::<Document>(namespace),
+        transaction::shard_key_of(client, namespace).await?,
+    );
+    let mut unchanged = transaction::filter_of(conflict, sides.winner.or(sides.loser), &shard_key)?;
     let key = conflict.get("key").ok_or_else(|| malformed("it has no key"))?;
     let changed = || {
         let message = format!("the document {key} of {topic} differs from the conflict's winner");
         Fail::new(message, "give --force to overwrite it")
     };
-    let current = collection.find_one(doc! {"_id": {"$eq": key}}).await?;
-    let sides = Sides::of(conflict)?;
+    let current = collection.find_one(unchanged.clone()).await?;
     if !force && !sides.explain(current.as_ref()) {
         return Err(changed());
     }
-    let unchanged =
-        doc! {"_id": {"$eq": key}, "$expr": {"$eq": ["$$ROOT", {"$literal": &current}]}};
+    unchanged.insert("$expr", doc! {"$eq": ["$$ROOT", {"$literal": &current}]});
     let is_written = match (&current, sides.loser) {
         (None, None) => true,
         (None, Some(loser)) => collection.insert_one(loser).await.map(|_| true)?,
@@ -360,10 +412,4 @@ impl<'a> Sides<'a> {
         }
         doc! {"$set": set, "$unset": unset}
     }
-}
-
-fn value_at<'a>(document: Option<&'a Document>, path: &str) -> Option<&'a Bson> {
-    let mut names = path.split('.');
-    let first = document?.get(names.next()?)?;
-    names.try_fold(first, |parent, name| parent.as_document()?.get(name))
 }

@@ -1,9 +1,9 @@
-//! Applies a transaction that a failover has left behind, as one transaction.
+//! Applies a transaction or a change that a failover has left behind, as one transaction.
 //!
 //! The new home may have changed its documents since. So each is merged field by field, from its
 //! versions before and after the transaction and the current one (a three-way merge).
 
-use super::request::{self, Report};
+use super::request::{self, Report, TopicReport};
 use crate::fail::{Fail, Result};
 use clap::Args;
 use millpond_client::{
@@ -11,15 +11,15 @@ use millpond_client::{
     bson::{Bson, Document, doc},
 };
 use millpond_metadata::catalog::CONFLICTS;
-use std::fmt::Display;
+use std::{collections::BTreeMap, fmt::Display};
 
 /// What becomes of a field that has changed since the conflict.
 #[derive(Args, Default)]
 pub(super) struct Merge {
-    /// A number to which a transaction's difference is added; may be repeated
+    /// A number to which the write's difference is added; may be repeated
     #[arg(long, value_name = "FIELD")]
     counter: Vec<String>,
-    /// An array that gets a transaction's additions and removals; may be repeated
+    /// An array that gets the write's additions and removals; may be repeated
     #[arg(long, value_name = "FIELD")]
     set: Vec<String>,
     /// Also if the conflict is not open; overwrite what has changed since
@@ -91,90 +91,177 @@ pub(super) fn malformed(why: impl Display) -> Fail {
     Fail::new(format!("the conflict is malformed: {why}"), "dismiss it")
 }
 
-fn items<'a>(conflict: &'a Document, name: &str) -> impl Iterator<Item = &'a Document> {
+pub(super) fn items<'a>(conflict: &'a Document, name: &str) -> impl Iterator<Item = &'a Document> {
     conflict.get_array(name).into_iter().flatten().filter_map(Bson::as_document)
+}
+
+/// The change of one document in a conflict. `None` stands for its absence.
+struct Change<'a> {
+    namespace: &'a str,
+    /// Selects the document.
+    filter: Document,
+    before: Option<&'a Bson>,
+    after: Option<&'a Bson>,
+}
+
+/// Returns the changes of a transaction, or the one of a single write. Deletes come first.
+async fn changes_of<'a>(
+    client: &Client,
+    conflict: &'a Document,
+    report: &'a Report,
+) -> Result<Vec<Change<'a>>> {
+    let side = |name| conflict.get_document(name).ok()?.get("document");
+    let single = conflict.contains_key("loser").then(|| (conflict, ["winner", "loser"].map(side)));
+    let listed =
+        items(conflict, "changes").map(|it| (it, ["before", "after"].map(|side| it.get(side))));
+    let (mut all, mut shard_keys) = (Vec::new(), BTreeMap::new());
+    for (change, sides) in listed.chain(single) {
+        let namespace = report.namespace_of(change.get_str("topic").map_err(malformed)?);
+        if !shard_keys.contains_key(namespace) {
+            shard_keys.insert(namespace, shard_key_of(client, namespace).await?);
+        }
+        let [before, after] = sides.map(|it| it.filter(|it| **it != Bson::Null));
+        let filter = filter_of(
+            change,
+            before.or(after).and_then(Bson::as_document),
+            &shard_keys[namespace],
+        )?;
+        all.push(Change { namespace, filter, before, after });
+    }
+    all.sort_by_key(|it| it.after.is_some());
+    Ok(all)
+}
+
+/// Returns the fields of a collection's shard key.
+pub(super) async fn shard_key_of(client: &Client, namespace: &str) -> Result<Vec<String>> {
+    let found = client
+        .collection::<Document>("config.collections")
+        .find_one(doc! {"_id": namespace})
+        .await?;
+    Ok(found
+        .iter()
+        .flat_map(|it| it.get_document("key"))
+        .flat_map(Document::keys)
+        .cloned()
+        .collect())
+}
+
+/// Returns the filter for the document of a change. Several shards can have its `_id`.
+pub(super) fn filter_of(
+    change: &Document,
+    version: Option<&Document>,
+    shard_key: &[String],
+) -> Result<Document> {
+    let key = change.get("key").ok_or_else(|| malformed("it has no key"))?;
+    let equal = |path: &String| (path.clone(), Bson::from(doc! {"$eq": value_at(version, path)}));
+    let mut filter = Document::from_iter(shard_key.iter().filter(|_| version.is_some()).map(equal));
+    filter.insert("_id", doc! {"$eq": key});
+    Ok(filter)
+}
+
+pub(super) fn value_at<'a>(document: Option<&'a Document>, path: &str) -> Option<&'a Bson> {
+    let mut names = path.split('.');
+    let first = document?.get(names.next()?)?;
+    names.try_fold(first, |parent, name| parent.as_document()?.get(name))
 }
 
 /// Commits the changes and the records of a conflict, together with its new state.
 pub(super) async fn apply(client: &Client, conflict: &Document, merge: &Merge) -> Result {
     let (id, report) =
         (conflict.get_str("_id").map_err(malformed)?, &request::report(client).await?);
-    check(id, conflict, report, merge.force)?;
-    let write = |transaction: Transaction| async move {
+    check_home(conflict, report)?;
+    let changes = &changes_of(client, conflict, report).await?;
+    let write = |transaction: Transaction, reinserts: bool| async move {
         let (filter, close) =
             (doc! {"_id": id, "state": conflict.get("state")}, doc! {"$set": {"state": "applied"}});
-        if transaction
-            .collection::<Document>(CONFLICTS)
-            .update_one(filter, close)
-            .await?
-            .matched_count
-            == 0
-        {
+        let closed =
+            transaction.collection::<Document>(CONFLICTS).update_one(filter, close).await?;
+        if closed.matched_count == 0 {
             return Err(Fail::new(
                 format!("{id} has changed meanwhile"),
                 "see `region conflicts show`",
             ));
         }
-        for change in items(conflict, "changes") {
-            write_change(&transaction, id, change, report, merge).await?;
-        }
+        write_changes(&transaction, id, changes, merge, reinserts).await?;
         for record in items(conflict, "records") {
             send(&transaction, record).await?;
         }
         Ok(())
     };
-    client.transaction(write).await
+    match client.transaction(|it| write(it, false)).await {
+        // Its documents may have exchanged the keys of a unique index.
+        Err(failed) if failed.message.contains("E11000") => {
+            client.transaction(|it| write(it, true)).await
+        }
+        result => result,
+    }
 }
 
-/// Fails in another region than the home, and if the transaction's input has been processed again.
-fn check(id: &str, conflict: &Document, report: &Report, force: bool) -> Result {
-    let names = |field| {
-        Vec::from_iter(conflict.get_array(field).into_iter().flatten().filter_map(Bson::as_str))
-    };
-    let mut topics = report.topics.iter().filter(|it| names("topics").contains(&it.name.as_str()));
-    if let Some(topic) =
-        topics.find(|it| it.mode != "active" && Some(&it.home) != report.region.as_ref())
-    {
-        let home = report.regions.iter().filter(|it| it.name == topic.home);
-        let servers = Vec::from_iter(home.flat_map(|it| it.addresses.clone())).join(",");
-        let message =
-            format!("a transaction on {} runs only in its home, {}", topic.name, topic.home);
-        return Err(Fail::new(message, format!("repeat the command with --server {servers}")));
-    }
-    if let Some(group) = names("groups").first().filter(|_| !force) {
-        let message = format!(
-            "{id} has committed offsets of {group}, so that group computes its results again"
-        );
-        return Err(Fail::new(message, "dismiss the conflict, or give --force to have them twice"));
-    }
-    Ok(())
-}
-
-async fn write_change(
+/// Merges each change into its document. With `reinserts`, all are deleted before any is written.
+async fn write_changes(
     transaction: &Transaction,
     id: &str,
-    change: &Document,
-    report: &Report,
+    changes: &[Change<'_>],
     merge: &Merge,
+    reinserts: bool,
 ) -> Result {
-    let topic = change.get_str("topic").map_err(malformed)?;
-    let namespace = report.namespace_of(topic);
-    let (collection, key) = (transaction.collection::<Document>(namespace), change.get("key"));
-    let filter = doc! {"_id": {"$eq": key.ok_or_else(|| malformed("a change has no key"))?}};
-    let current = collection.find_one(filter.clone()).await?.map(Bson::Document);
-    let [before, after] =
-        ["before", "after"].map(|it| change.get(it).filter(|it| **it != Bson::Null));
-    let merged = merge.merge("", [before, after, current.as_ref()]).map_err(|path| {
-        let (key, field) = (key.unwrap_or(&Bson::Null), if path.is_empty() { path } else { format!("{path} of ") });
-        let message = format!("{id} is not applied: {field}the document {key} of {namespace} has changed since");
-        Fail::new(message, "apply earlier conflicts first; merge with --counter or --set, or overwrite with --force")
-    })?;
-    match (current, merged.as_ref().and_then(Bson::as_document)) {
-        (None, Some(new)) => drop(collection.insert_one(new).await?),
-        (Some(_), Some(new)) => drop(collection.replace_one(filter, new).await?),
-        (_, None) => drop(collection.delete_one(filter).await?),
+    let mut inserts = Vec::new();
+    for Change { namespace, filter, before, after } in changes {
+        let collection = transaction.collection::<Document>(namespace);
+        let current = collection.find_one(filter.clone()).await?.map(Bson::from);
+        let merged = merge.merge("", [*before, *after, current.as_ref()]).map_err(|path| {
+            let field = if path.is_empty() { path } else { format!("{path} of ") };
+            let key = value_at(Some(filter), "_id.$eq").unwrap_or(&Bson::Null);
+            let message = format!(
+                "{id} is not applied: {field}the document {key} of {namespace} has changed since"
+            );
+            Fail::new(message, "merge it with --counter or --set, or overwrite it with --force")
+        })?;
+        match (current, merged) {
+            (Some(_), Some(Bson::Document(new))) if !reinserts => {
+                collection.replace_one(filter.clone(), &new).await?;
+            }
+            (current, new) => {
+                if current.is_some() {
+                    collection.delete_one(filter.clone()).await?;
+                }
+                inserts.extend(
+                    new.and_then(|it| it.as_document().cloned()).map(|it| (collection, it)),
+                );
+            }
+        }
+    }
+    for (collection, document) in &inserts {
+        collection.insert_one(document).await?;
     }
     Ok(())
+}
+
+fn names<'a>(conflict: &'a Document, field: &str) -> impl Iterator<Item = &'a str> {
+    conflict.get_array(field).into_iter().flatten().filter_map(Bson::as_str)
+}
+
+/// Fails in another region than the home.
+fn check_home(conflict: &Document, report: &Report) -> Result {
+    let named = Vec::from_iter(names(conflict, "topics").chain(conflict.get_str("topic")));
+    let mut topics = report.topics.iter().filter(|it| named.contains(&it.name.as_str()));
+    let foreign = topics.find(|it| it.mode != "active" && Some(&it.home) != report.region.as_ref());
+    let Some(TopicReport { name, home, .. }) = foreign else { return Ok(()) };
+    let servers =
+        report.regions.iter().filter(|it| it.name == *home).map(|it| it.addresses.join(","));
+    let advice = format!("repeat the command with --server {}", String::from_iter(servers));
+    Err(Fail::new(format!("a conflict of {name} is applied only in its home, {home}"), advice))
+}
+
+/// Returns why an operator must decide on this very conflict, if that is so.
+pub(super) fn caveat_of(conflict: &Document) -> Option<String> {
+    if conflict.get_bool("partial").unwrap_or(false) {
+        return Some(
+            "has only a part of its transaction; the rest is local, active or deleted".into(),
+        );
+    }
+    let group = names(conflict, "groups").next()?;
+    Some(format!("has committed offsets of {group}, which processes its input again"))
 }
 
 async fn send(transaction: &Transaction, record: &Document) -> Result {

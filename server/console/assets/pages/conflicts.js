@@ -103,7 +103,7 @@ function Records({ records, topic }) {
   <//>`;
 }
 
-function Contents({ conflict: { tree, topics } }) {
+function Contents({ conflict: { tree, topics, kind } }) {
   const titleOf = (of) => `${get(of, "topic").string}, document ${inline(get(of, "key"))}`;
   const side = (name, verb) => [
     `${verb}, written in ${get(tree, name, "region").string}`,
@@ -116,10 +116,12 @@ function Contents({ conflict: { tree, topics } }) {
     ];
     return html`<${Sides} title=${titleOf(it)} sides=${sides} />`;
   };
+  const [first, second] =
+    kind === "unreplicated" ? ["Before the write", "After the write"] : ["Kept", "Lost"];
   const records = get(tree, "records")?.items ?? [get(tree, "record") ?? []].flat();
   return [
     get(tree, "loser") &&
-      html`<${Sides} title=${titleOf(tree)} sides=${[side("winner", "Kept"), side("loser", "Lost")]} />`,
+      html`<${Sides} title=${titleOf(tree)} sides=${[side("winner", first), side("loser", second)]} />`,
     get(tree, "changes")?.items?.map(change),
     records.length > 0 && html`<${Records} records=${records} topic=${topics[0]} />`,
   ];

@@ -79,6 +79,23 @@ fn commit_that_follows_an_unapplied_import_ranks_after_it() {
 }
 
 #[test]
+fn member_renews_old_offsets_for_other_regions() {
+    let (mut c, day_ms) = (with(&[("t", 1)]), 86_400_000);
+    let position = Position { topic: "t".into(), offset: 3, ..Position::default() };
+    let committed = c.commit(100, &commit("", 0, vec![position])).expect("accepted");
+    apply(&mut c, &committed.records);
+    assert!(c.renew_offsets(2 * day_ms, |_| true).is_empty(), "the group has no members");
+    send(&mut c, 0, &heartbeat("a", 0, &["t"], &[]));
+    assert!(
+        c.renew_offsets(day_ms, |_| true).is_empty()
+            && c.renew_offsets(2 * day_ms, |_| false).is_empty()
+    );
+    let renewed = c.renew_offsets(2 * day_ms, |_| true).remove(0);
+    let (read, _) = CommittedOffset::read(&renewed.key, renewed.value.as_deref()).expect("valid");
+    assert_eq!((read.position.offset, read.committed_ms), (3, 2 * day_ms));
+}
+
+#[test]
 fn partition_moves_only_after_revocation_is_acknowledged() {
     let mut c = with(&[("t", 2)]);
     let (a1, got) = send(&mut c, 0, &heartbeat("a", 0, &["t"], &[]));

@@ -7,13 +7,25 @@ use super::{
     collections::check_limit,
     names, records,
     regions::{
-        CollectionDefinition, Definition, Gaps, LOCAL_SETTING, Regions, Stream, Vote, journal_owner,
+        CollectionDefinition, Definition, Gaps, LOCAL_SETTING, Mode, Regions, Stream, Vote,
+        journal_owner,
     },
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
+
+/// What a new topic has from the start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Arrival {
+    /// Nothing.
+    Empty,
+    /// It is a collection that its creator gives an index next.
+    WithIndexes,
+    /// Records or documents, which would reach other regions only after its first writes.
+    WithData,
+}
 
 impl Catalog {
     /// Plans the response of the cluster with this id to a vote.
@@ -28,7 +40,14 @@ impl Catalog {
         next.first_ids =
             next.map.rules.keys().filter(|_| next.me().is_some()).map(first_id).collect();
         let record = (next != *self.regions).then(|| records::regions(&next));
-        Plan { records: record.into_iter().collect(), topic: None }
+        let mut records = Vec::from_iter(record);
+        if self.regions.me().is_some() && next.me().is_none() {
+            let journals =
+                self.topics().filter(|it| it.internal && journal_owner(&it.name).is_some());
+            records.extend(journals.map(|it| records::topic_tombstone(&it.name)));
+            records.push(records::ids(self.ids.after_deletion()));
+        }
+        Plan { records, topic: None }
     }
 
     /// Returns the gaps of the topics that are local under the `next` map.
@@ -120,6 +139,38 @@ impl Catalog {
             records: vec![records::topic(&topic, self.version), records::ids(ids)],
             topic: Some(topic),
         })
+    }
+
+    /// Fails if a plan takes the name of a journal, or adds a topic that a pattern could not replicate.
+    pub fn check_new_names(&self, plan: &Plan, arrival: Arrival) -> Result<(), CatalogError> {
+        let (map, me) = (&self.regions.map, self.regions.me());
+        let put = plan.records.iter().filter(|record| record.value.is_some());
+        let names = put.filter_map(|record| records::topic_name(&record.key));
+        for name in names.filter(|name| self.topic(name).is_none_or(|it| it.provisional)) {
+            if journal_owner(name).is_some() {
+                let why = "it is reserved for the journal of a region".into();
+                return Err(CatalogError::BadName { name: name.to_owned(), why });
+            }
+            let Some((pattern, rule)) = map.rule_for(name).filter(|_| me.is_some()) else {
+                continue;
+            };
+            let why = match arrival {
+                _ if map.is_nearly_full() => {
+                    "the regions have no room for further topics".to_owned()
+                }
+                _ if rule.mode == Mode::Active => continue,
+                Arrival::WithData => format!(
+                    "what matches {pattern} must begin empty; use another name, and copy from there \
+                     with $merge or a producer"
+                ),
+                Arrival::WithIndexes if me != Some(rule.home) => {
+                    format!("create it in its home, {}", map.name_of(rule.home))
+                }
+                _ => continue,
+            };
+            return Err(CatalogError::Replicated { name: name.to_owned(), why });
+        }
+        Ok(())
     }
 
     /// Fails if a plan for a client would make a replicated topic differ between regions.

@@ -63,6 +63,7 @@ pub use collections::{
     Alter, Closed, Closure, CollectionChange, DROPS_PER_CHANGE_MAX, OPTIONS_BYTES_MAX, Rename,
     SHARDS_MAX, is_hidden,
 };
+pub use copies::Arrival;
 pub use departures::{DEPARTURES_MAX, Departure, Fate, Holder};
 pub use disk_generation::{DISK_GENERATION_INTERVAL, DiskGeneration};
 pub use error::CatalogError;

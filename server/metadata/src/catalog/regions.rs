@@ -17,8 +17,8 @@ mod tests;
 pub use edit::Edit;
 pub use map::{
     CollectionDefinition, Definition, Ends, GAP_OFFSETS_MIN, Gaps, Journal, Lack, Mode, Opening,
-    REGIONS_MAX, Refusal, Region, RegionId, RegionMap, Rule, Stream, journal_name, journal_owner,
-    matches,
+    REGIONS_MAX, Refusal, Region, RegionId, RegionMap, Rule, Stream, is_internal, journal_name,
+    journal_owner, matches,
 };
 pub use moves::Takeover;
 
@@ -181,6 +181,17 @@ impl Catalog {
         let awaited = || self.awaited_rule(topic).map(|(_, rule)| rule.mode);
         let mode = self.stream_of(topic).map(|stream| stream.mode).or_else(awaited);
         mode.filter(|mode| *mode != Mode::Active)
+    }
+
+    /// Whether this region is the home of a topic, and a failover could take back what no majority
+    /// of the regions has.
+    #[must_use]
+    pub fn may_fail_over(&self, topic: &Topic) -> bool {
+        let (map, Some(me)) = (&self.regions.map, self.regions.me()) else { return false };
+        self.stream_of(topic).is_some_and(|it| {
+            let is_home = it.author() == Some(me) || map.is_voided(me, it);
+            is_home && (it.mode == Mode::Quorum || map.regions.len() > 2)
+        })
     }
 
     /// Returns the [`Journal::tenure`] of this region; 0 if the cluster is none.

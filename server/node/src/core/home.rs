@@ -6,7 +6,7 @@
 use crate::core::Core;
 use bytes::Bytes;
 use millpond_calls::CallClass;
-use millpond_metadata::catalog::regions::RegionId;
+use millpond_metadata::catalog::{Topic, regions::RegionId};
 use millpond_partition::{NodeError, Produced};
 use millpond_resources::MemoryPermit;
 use millpond_runtime::LocalBoxFuture;
@@ -56,6 +56,14 @@ pub trait Home: Any {
         core: &Rc<Core>,
         topic_id: u64,
     ) -> LocalBoxFuture<'static, Result<bool, Failure>>;
+
+    /// Waits until the region map has the topic that a change has returned, if it belongs there.
+    fn await_published(
+        &self,
+        core: &Rc<Core>,
+        topic: Topic,
+        has_changed: bool,
+    ) -> LocalBoxFuture<'static, Result<(), Failure>>;
 
     /// Whether another region takes the writes to a shard.
     fn is_foreign(&self, core: &Core, shard: ShardId) -> bool;

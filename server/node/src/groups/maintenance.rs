@@ -117,7 +117,11 @@ impl Core {
             handle.apply_until(&self.rt, state.high_watermark);
         }
         let Some(now_ms) = self.clock.expiry_ms() else { return };
-        let expired = handle.coordinator.borrow_mut().expire_offsets(now_ms);
+        let mut expired = handle.coordinator.borrow_mut().expire_offsets(now_ms);
+        if expired.is_empty() && self.this_region().is_some() {
+            let is_replicated = |topic_id| self.catalog.is_replicated(topic_id);
+            expired = handle.coordinator.borrow().renew_offsets(now_ms, is_replicated);
+        }
         let expired = handle.without_superseded(expired);
         let offsets = expired.iter().filter(|record| record.value.is_none()).count();
         match handle.append(&here, expired) {

@@ -123,6 +123,15 @@ impl Home for NoRegions {
         unreachable!("no topic is replicated")
     }
 
+    fn await_published(
+        &self,
+        _: &Rc<Core>,
+        _: millpond_metadata::catalog::Topic,
+        _: bool,
+    ) -> LocalBoxFuture<'static, Result<(), millpond_wire::messages::Failure>> {
+        unreachable!("no topic is replicated")
+    }
+
     fn delete(
         &self,
         _: &Rc<Core>,

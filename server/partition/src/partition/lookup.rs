@@ -108,7 +108,18 @@ impl Partition {
     }
 
     async fn first_at(&self, time_ms: i64) -> Result<Option<(Offset, i64)>, NodeError> {
-        self.log.offset_for_time(self.group, time_ms).await.map_err(|e| self.failed(e))
+        let (gaps, mut from) = (self.regional.gaps(), Offset(0));
+        loop {
+            let found = self
+                .log
+                .offset_for_time_from(self.group, time_ms, from)
+                .await
+                .map_err(|e| self.failed(e))?;
+            match found.and_then(|(offset, _)| gaps.iter().find(|gap| gap.contains(&offset.0))) {
+                Some(gap) => from = Offset(gap.end),
+                None => return Ok(found),
+            }
+        }
     }
 
     /// Finds the first record with the largest timestamp by bisection. All are below `end_ms`.

@@ -185,7 +185,7 @@ pub struct Regional {
     /// The term in which the leader has found its role to be current, and its log ready.
     ready_in: Cell<Option<Term>>,
     receipts: RefCell<BTreeMap<RegionId, Receipt>>,
-    /// For any replica of a shard: the offset before which all other regions have its log.
+    /// For any replica: the offset before which all other regions have its log.
     received: Cell<Offset>,
     problems: RefCell<Vec<Weak<String>>>,
     /// The last problem of another region's copy, and when it was reported.
@@ -246,10 +246,11 @@ impl Regional {
 
     /// Returns what compaction must observe.
     pub fn restraint(&self) -> Restraint {
-        let is_shard = self.role.borrow().as_ref().is_some_and(|role| role.is_collection);
+        let is_lane = |role: &Role| role.mode == Mode::Active && !role.is_collection;
+        let keeps_deletes = self.role.borrow().as_ref().is_some_and(|role| !is_lane(role));
         Restraint {
             unconfirmed: self.unconfirmed(),
-            unreceived: is_shard.then(|| self.received.get()),
+            unreceived: keeps_deletes.then(|| self.received.get()),
             hidden: self.gaps.borrow().to_vec(),
         }
     }

@@ -86,6 +86,7 @@ impl Indexes<'_> {
         indexes.iter().try_for_each(|index| {
             check_shard_key(shard_key_of(&target.collection).as_ref(), index)
         })?;
+        let tenure = self.router.catalog.borrow().tenure();
         let before = self.command_first(&target, IndexCommand::List).await?;
         let exists = |new: &Index| before.iter().any(|it| it.is_ready && it.spec == *new.spec());
         if !indexes.iter().all(exists) {
@@ -103,14 +104,17 @@ impl Indexes<'_> {
         let count = |all: &[IndexStatus]| {
             all.iter().filter(|it| it.is_ready && !it.is_for_vectors()).count()
         };
-        Ok((count(&before), count(&created?)))
+        let counts = (count(&before), count(&created?));
+        self.await_regions(&target, tenure).await.map(|()| counts)
     }
 
     /// Drops those of the indexes with these names that exist.
     pub async fn drop_indexes(self, namespace: &Namespace, names: Vec<String>) -> Result<()> {
         let target = self.existing(namespace).await?;
         self.check_region(&target, &[])?;
-        self.command_all(&target, IndexCommand::Drop(names)).await.map(drop)
+        let tenure = self.router.catalog.borrow().tenure();
+        self.command_all(&target, IndexCommand::Drop(names)).await?;
+        self.await_regions(&target, tenure).await
     }
 
     /// Replaces options of an index that leave its keys as they are.
@@ -131,7 +135,22 @@ impl Indexes<'_> {
                 .await?;
         }
         let alter = IndexCommand::Alter(index.name().to_owned(), options);
-        self.command_all(&target, alter).await.map(drop)
+        let tenure = self.router.catalog.borrow().tenure();
+        self.command_all(&target, alter).await?;
+        self.await_regions(&target, tenure).await
+    }
+
+    /// Waits until no failover takes back a change of indexes, which could not become a conflict.
+    async fn await_regions(self, target: &Target, tenure: u32) -> Result<()> {
+        let needs_majority = {
+            let catalog = self.router.catalog.borrow();
+            catalog.topic_by_id(target.topic_id).is_some_and(|it| catalog.may_fail_over(it))
+        };
+        if !needs_majority {
+            return Ok(());
+        }
+        let confirmed = self.cluster().await_majority(tenure).await;
+        confirmed.map_err(|it| DocumentError::Unavailable { why: it.message, maybe_applied: true })
     }
 
     /// Executes a command about cached plans or index filters at the leaders of all shards, and

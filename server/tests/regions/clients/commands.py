@@ -16,6 +16,14 @@ from waiting import until
 eu, us, asia = REGIONS
 
 
+def refused(reason, command):
+    try:
+        command()
+        raise AssertionError(f"it has succeeded, although {reason}")
+    except pymongo.errors.OperationFailure as error:
+        assert reason in str(error), error
+
+
 def regions_are_added():
     eu.refuses("not a region", "region", "status")
     eu.refuses("not a region", "region", "add", "us", "--at", us.servers)
@@ -70,6 +78,9 @@ def database_covers_what_is_created_later():
     for mode in ["quorum", "active", "home"]:
         change(mode)
     assert len(converged("app.first", lambda it: sorted(it.mongo.app.first.distinct("_id")))) == 10
+    refused("must begin empty", lambda: eu.mongo.app.first.aggregate([{"$out": "report"}]))
+    refused("in its home", lambda: us.mongo.app.second.drop())
+    eu.refuses("reserved", "topic", "create", "__region_journal_3")
     us.refuses("as a part of app.*", "region", "unreplicate", "app.first")
     us.cli("region", "switchover", "app.first", "--to", "us")
     assert us.homes()["app.second"] == "us"
@@ -172,6 +183,32 @@ def lost_record_is_produced_again():
     assert [value for _, _, value in converged("orders", lambda it: it.records("orders"))] == ["v"]
 
 
+def lost_changes_are_merged():
+    def change(key, before, after):
+        sides = [it and {"_id": key} | it for it in (before, after)]
+        return {"topic": "seats.all", "key": key, "before": sides[0], "after": sides[1]}
+
+    def transaction(id, *changes, **more):
+        fields = {"kind": "transaction", "state": "open", "topics": ["seats.all"], "records": []}
+        return fields | {"_id": id, "changes": changes} | more
+
+    seats = eu.mongo.seats.all
+    seats.insert_many([{"_id": 1, "seat": 1, "n": 5, "new": True}, {"_id": 2, "seat": 2}])
+    seats.create_index("seat", unique=True)
+    eu.cli("region", "replicate", "seats", "--mode", "home")
+    single = {"_id": "single", "kind": "unreplicated", "state": "open", "topic": "seats.all"}
+    single |= {"key": 1, "winner": {"document": {"n": 1}}, "loser": {"document": {"n": 3}}}
+    swap = [change(1, {"seat": 1}, {"seat": 2}), change(2, {"seat": 2}, {"seat": 1})]
+    half = transaction("half", change(3, None, {"seat": 3}), partial=True)
+    eu.mongo.config.conflicts.insert_many([half, single, transaction("swap", *swap)])
+    eu.refuses("1 of 3", "region", "conflicts", "apply", "--all", "--force", "--counter", "n")
+    assert seats.find().to_list() == [
+        {"_id": 1, "seat": 2, "n": 7, "new": True},
+        {"_id": 2, "seat": 1},
+    ]
+    eu.cli("region", "unreplicate", "seats")
+
+
 def values(region, topic):
     return [value for _, _, value in region.records(topic)]
 
@@ -197,11 +234,7 @@ def events_of_a_transaction_need_the_home_of_their_topic():
             region.mongo.shop.local.insert_one({}, session=session)
             region.mongo["_topics"].orders.insert_one({"value": region.name}, session=session)
 
-    try:
-        commit(us)
-        raise AssertionError("the transaction has committed")
-    except pymongo.errors.OperationFailure as error:
-        assert "has its home in another region" in str(error), error
+    refused("has its home in another region", lambda: commit(us))
     commit(eu)
     until(lambda: values(asia, "orders")[2:] == ["eu"], "the event arrives")
 
@@ -310,6 +343,7 @@ endpoints_name_the_home()
 concurrent_writes_merge()
 conflicts_are_resolved()
 lost_record_is_produced_again()
+lost_changes_are_merged()
 refused_transaction_takes_no_offset_of_a_copy()
 events_of_a_transaction_need_the_home_of_their_topic()
 transactions_run_in_the_home()

@@ -16,14 +16,15 @@ use crate::{
 };
 use millpond_batch::Producer;
 use millpond_bson::{Document, Value, doc};
-use millpond_metadata::catalog::CONFLICTS;
+use millpond_metadata::catalog::{CONFLICTS, regions::Mode};
+use millpond_node::meta::Change;
 use millpond_query::index::Index;
 use millpond_regions::{RegionCommand, Regions};
 use millpond_router::Caller;
 use millpond_shard::{Action, Modify, Statement};
 use millpond_wire::messages::{
-    Code, CommitOffsets, DeleteGroup, FetchOffsets, Kind, Position, Produce, ProduceBatch,
-    ProduceReply,
+    AlterTopic, Code, CommitOffsets, CreateTopic, DeleteGroup, DeleteTopic, FetchOffsets, Kind,
+    Position, Produce, ProduceBatch, ProduceReply, Setting,
 };
 use std::time::Duration;
 
@@ -320,4 +321,79 @@ fn deleted_group_is_gone_in_all_regions() {
     await_everywhere(None);
     commit(3);
     await_everywhere(Some(3));
+}
+
+#[test]
+fn acknowledged_indexes_and_settings_survive_a_move_at_once() {
+    for is_planned in [true, false] {
+        let (world, name) = (World::replicated(&Plan::calm(1)), "app.home");
+        world.create_index(name, &doc! {"key": {"a": 1}, "name": "a", "unique": true});
+        world.in_region(0, "the topic is altered", |core| async move {
+            let settings =
+                vec![Setting { name: "retention.ms".into(), value: "-1".into(), ..<_>::default() }];
+            core.change(Change::Alter(AlterTopic {
+                name: "home".into(),
+                settings,
+                ..<_>::default()
+            }))
+            .await
+        });
+        world.create_index("app.quorum", &doc! {"key": {"a": 1}, "name": "a"});
+        world.perform(&if is_planned {
+            Step::Switchover { at: 1, topic: None, to: 1 }
+        } else {
+            Step::Crash(0)
+        });
+        world.await_home(name, 1);
+        world.perform(&Step::Return);
+        world.converge();
+        [name, "app.quorum"].into_iter().for_each(|it| world.await_index(it));
+        assert_eq!(world.map_in(2).streams["home"].definition.settings["retention.ms"], "-1");
+    }
+}
+
+#[test]
+fn region_that_is_added_needs_nothing_of_a_removed_home() {
+    let world = World::replicated(&Plan { regions: 4, ..Plan::calm(1) });
+    world.insert_in(0, "app.home", doc! {"_id": 1});
+    world.command(1, &RegionCommand::Switchover { topic: None, to: "region-1".into() });
+    world.command(1, &RegionCommand::Remove { name: "region-0".into(), force: false });
+    world.insert_in(1, "app.home", doc! {"_id": 2});
+    world.perform(&Step::Add { at: 1 });
+    world.until("it is a region", || world.map_in(3).streams.contains_key("home"));
+    world.command(1, &RegionCommand::Switchover { topic: None, to: "region-3".into() });
+    assert_eq!(world.ids_in(3, "app.home", &doc! {}), [1, 2]);
+    let core = world.workload.cores_of(0).remove(0);
+    assert!(!core.catalog.borrow().topics().any(|it| it.name.starts_with("__region")));
+}
+
+#[test]
+fn offset_of_a_deleted_topic_does_not_reach_its_successor() {
+    let world = World::empty(&Plan::calm(1));
+    let (topic, mode) = ("o-*".into(), Mode::Home);
+    world.command(0, &RegionCommand::Replicate { topic, mode, policy: doc! {} });
+    let change = |change: Change| {
+        world.in_region(0, "the catalog changes", |core| {
+            let change = change.clone();
+            async move { core.change(change).await }
+        })
+    };
+    let create =
+        Change::Create(CreateTopic { name: "o-a".into(), if_not_exists: true, ..<_>::default() });
+    change(create.clone());
+    world.until("the regions are equal", || world.check_idle());
+    world.perform(&Step::Crash(1));
+    world.in_region(0, "the offset is committed", |core| async move {
+        let offsets = vec![Position { topic: "o-a".into(), offset: 9, ..Position::default() }];
+        core.commit_offsets(CommitOffsets { group: group_of(0), offsets, ..<_>::default() }).await
+    });
+    world.nodes.run_for(Duration::from_millis(500));
+    change(Change::Delete(DeleteTopic { name: "o-a".into(), if_exists: true, ..<_>::default() }));
+    change(create);
+    world.perform(&Step::Return);
+    world.until("the regions are equal", || world.check_idle());
+    let found = world.in_region(1, "the group is read", |core| async move {
+        core.fetch_offsets(FetchOffsets { group: group_of(0), partitions: Vec::new() }).await
+    });
+    assert_eq!(found.offsets, []);
 }

@@ -46,7 +46,7 @@ pub enum Edit {
     Copied(u64, RegionId, Lack),
     /// Notes that a region cannot create its copy of a stream, and so misses changes.
     Lacks(u64, RegionId),
-    /// Stops keeping the journal of the first region for the second, which is lost.
+    /// Stops keeping the journal of the first region for the second, which then copies all again.
     Drop(RegionId, RegionId),
     /// Keeps all journals for a region again.
     Rejoin(RegionId),
@@ -54,6 +54,8 @@ pub enum Edit {
     Move(String, RegionId),
     /// Ends moves: the new home accepts writes.
     Open(Takeover),
+    /// Forgets the gaps of a stream that end before these offsets, except for the last of each partition.
+    Trimmed(u64, Vec<u64>),
     /// Begins a failover of a region that is not lost.
     Resign(RegionId),
     /// Ends the failover of a region, whose journal is at this epoch.
@@ -104,6 +106,12 @@ impl RegionMap {
         Ok((next != *self).then(|| Self { version: self.version.saturating_add(1), ..next }))
     }
 
+    /// Whether the topics that are being created at the same time may not fit any more.
+    #[must_use]
+    pub fn is_nearly_full(&self) -> bool {
+        super::encode(self).len() > MAP_BYTES_MAX - MAP_BYTES_MAX / 16
+    }
+
     fn apply(&mut self, edit: &Edit) -> Result<(), Refusal> {
         match edit {
             Edit::Add(region) => self.add(region)?,
@@ -137,6 +145,7 @@ impl RegionMap {
             Edit::Rejoin(id) => self.journals.values_mut().for_each(|it| _ = it.dropped.remove(id)),
             Edit::Move(group, to) => self.move_group(group, *to)?,
             Edit::Open(takeover) => self.open(takeover),
+            Edit::Trimmed(id, starts) => _ = self.stream_mut(*id).map(|it| it.forget_gaps(starts)),
             Edit::Resign(id) => self.begin_failover(*id),
             Edit::Close(epoch, takeover) => self.close(*epoch, takeover),
             Edit::Reverted(id, tenure) => {
@@ -197,8 +206,8 @@ impl RegionMap {
     }
 
     fn drop_reader(&mut self, owner: RegionId, region: RegionId) {
-        let is_lost = self.regions.get(&region).is_some_and(|it| it.is_lost);
-        if let Some(journal) = self.journals.get_mut(&owner).filter(|_| is_lost) {
+        let is_member = self.regions.contains_key(&region);
+        if let Some(journal) = self.journals.get_mut(&owner).filter(|_| is_member) {
             journal.dropped.insert(region);
             self.homed_mut().for_each(|(_, stream)| stream.lack_in([region]));
         }

@@ -76,7 +76,7 @@ pub struct Journal {
     pub tenure: u32,
     /// From the start of a failover until the region has reverted: the streams that it loses, by id.
     pub voided: BTreeMap<u64, Opening>,
-    /// The lost regions for which the journal is no longer kept.
+    /// The regions for which the journal is no longer kept.
     pub dropped: BTreeSet<RegionId>,
 }
 
@@ -109,6 +109,12 @@ pub fn journal_name(region: RegionId) -> String {
 #[must_use]
 pub fn journal_owner(name: &str) -> Option<RegionId> {
     name.strip_prefix(JOURNAL_PREFIX)?.parse().ok()
+}
+
+/// Whether a topic belongs to the server, or to one of MongoDB's own databases.
+#[must_use]
+pub fn is_internal(name: &str) -> bool {
+    ["__", "admin.", "config.", "local."].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Whether a name matches a pattern in which `*` stands for any characters.
@@ -167,11 +173,14 @@ pub struct Stream {
     /// Increases with each move of a home that writes alone, and with each step to or from that.
     pub epoch: u32,
     /// While the home is catching up after a move: the last region that accepted writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving_from: Option<RegionId>,
     /// For a plain topic in [`Mode::Active`]: the writer of each run of
     /// [`Definition::partitions`] partitions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lanes: Vec<RegionId>,
     /// The offsets that failovers have skipped.
+    #[serde(default, skip_serializing_if = "Gaps::is_empty", serialize_with = "as_pairs")]
     pub gaps: Gaps,
     /// The pattern or the stream whose home it shares; `None` if that is its own name.
     #[serde(default)]
@@ -180,10 +189,10 @@ pub struct Stream {
     #[serde(default)]
     pub opening: Opening,
     /// For each former home: the offset of its journal before which it has all its writes.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub after: BTreeMap<RegionId, u64>,
     /// The regions that do not have the whole history yet. None of them becomes the home.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lacking: BTreeMap<RegionId, Lack>,
     /// While a collection changes to or from [`Mode::Active`], and takes no writes: the new mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -263,13 +272,11 @@ impl RegionMap {
         self.topics().filter(move |(name, stream)| stream.group(name) == key)
     }
 
-    /// Returns the longest pattern that a name matches, and its rule.
+    /// Returns the longest pattern that a name matches, and its rule. No pattern covers internal names.
     #[must_use]
     pub fn rule_for(&self, name: &str) -> Option<(&String, &Rule)> {
-        let is_internal =
-            ["__", "admin.", "config.", "local."].iter().any(|it| name.starts_with(it));
         let matching = self.rules.iter().filter(|(pattern, _)| matches(pattern, name));
-        matching.max_by_key(|(pattern, _)| pattern.len()).filter(|_| !is_internal)
+        matching.max_by_key(|(pattern, _)| pattern.len()).filter(|_| !is_internal(name))
     }
 
     /// Returns the [`Journal::tenure`] of a region.
@@ -435,6 +442,12 @@ impl FromStr for Mode {
             .find(|mode| mode.to_string() == text)
             .ok_or_else(|| "the mode must be one of: home, active, quorum".to_owned())
     }
+}
+
+/// Writes each gap as `[start, end]`, which is shorter and is read like its struct.
+fn as_pairs<S: serde::Serializer>(gaps: &Gaps, out: S) -> Result<S::Ok, S::Error> {
+    let pairs = |all: &[Range<u64>]| Vec::from_iter(all.iter().map(|gap| [gap.start, gap.end]));
+    out.collect_map(gaps.iter().map(|(partition, all)| (partition, pairs(all))))
 }
 
 mod base64_text {

@@ -128,6 +128,10 @@ fn skipped_offsets_stay_skipped() {
     assert_eq!(gaps_after(950), [(900, 3 * G)]);
     assert_eq!(gaps_after(3 * G + 5), [(900, 3 * G), (3 * G + 5, 5 * G)]);
     assert_eq!(gaps_after(890), [(890, 6 * G)]);
+    assert_eq!(gaps_after(6 * G + 1).len(), 2);
+    let trimmed = edit(&map, Edit::Trimmed(7, vec![9 * G, 6 * G - 1]));
+    assert_eq!([0, 1].map(|partition| trimmed.streams["t"].gaps[&partition].len()), [1, 2]);
+    assert_eq!(decode(&encode(&trimmed)), Ok(trimmed));
 }
 
 #[test]
