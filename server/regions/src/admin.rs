@@ -265,13 +265,23 @@ impl Regions {
         let edit = match &topic {
             Some(topic) => {
                 let gaps =
-                    self.core.catalog.borrow().all_gaps_of(topic).cloned().unwrap_or_default();
+                    self.core.catalog.borrow().recent_gaps_of(topic).cloned().unwrap_or_default();
                 let stream =
                     Stream { gaps, ..Stream::new(self.core.rt.rand(), me, topic, mode, policy) };
                 Edit::Replicate(name.to_owned(), Box::new(stream))
             }
             None => Edit::AddRule(name.to_owned(), Rule { mode, policy, home: me }),
         };
+        let members = self
+            .local_topics(name)
+            .into_iter()
+            .filter(|it| is_pattern && !map.streams.contains_key(&it.name))
+            .zip(u64::MAX / 2..);
+        let members = members.map(|(it, id)| {
+            Edit::Replicate(it.name.clone(), Box::new(Stream::new(id, me, &it, mode, Vec::new())))
+        });
+        // A pattern whose topics do not all fit would cover only some.
+        map.edited(&Vec::from_iter(members)).map_err(refused)?;
         self.agree(&[edit], &[]).await?;
         // From now on the catalog refuses handovers. The agent ends the replication if one came first.
         if self.core.catalog.borrow().topic(name).is_some_and(was_split) {
@@ -321,8 +331,8 @@ impl Regions {
 
     /// Fails unless a topic can change to or from active mode.
     async fn check_convertible(&self, name: &str, mode: Mode) -> Result<()> {
-        for region in self.region_map()?.regions.keys() {
-            let reply = self.call_region(*region, Call::FindProjection(name.to_owned())).await?;
+        for region in self.live_regions().into_iter().chain(self.core.this_region()) {
+            let reply = self.call_region(region, Call::FindProjection(name.to_owned())).await?;
             if let Some(projection) = reply.decode::<Option<String>>()? {
                 return Err(refused(format_args!(
                     "{name} cannot change to or from active mode: drop the projection {projection} first"

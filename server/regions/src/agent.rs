@@ -12,10 +12,9 @@ use millpond_metadata::catalog::{
 use millpond_runtime::Rt;
 use std::time::Duration;
 
-/// Intervals of the duties that writes wait for, of the usual ones, and of housekeeping.
+/// Intervals of the duties that writes wait for, and of the others.
 const URGENT: Duration = Duration::from_millis(50);
 const ROUTINE: Duration = Duration::from_millis(250);
-const RARE: Duration = Duration::from_secs(30);
 
 impl Regions {
     pub(crate) fn is_agent(&self) -> bool {
@@ -50,7 +49,7 @@ impl Regions {
         let access = self
             .duty("replicate users", 2 * ROUTINE, async || self.share_access(&mut progress).await);
         let modes = self.duty("change modes", URGENT, async || self.convert_streams().await);
-        let gaps = self.duty("forget gaps", RARE, async || self.forget_gaps().await);
+        let gaps = self.duty("archive gaps", 4 * ROUTINE, async || self.archive_gaps().await);
         or(or(homes, topics), or(or(access, modes), gaps)).await;
     }
 

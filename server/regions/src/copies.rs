@@ -22,6 +22,9 @@ use std::time::Duration;
 
 /// The topics that one version of the map adds.
 const ADOPTED_MAX: usize = 32;
+/// The gaps that the map keeps besides the last of each partition. A region that is added later
+/// knows only those, and counts the others as records.
+const OLD_GAPS_MAX: usize = 512;
 /// How long a change waits until the map has it, and how often it looks.
 const PUBLISH_WITHIN: Duration = Duration::from_secs(10);
 const PUBLISH_POLL: Duration = Duration::from_millis(10);
@@ -84,7 +87,7 @@ fn stream_for(catalog: &Catalog, topic: &Topic, me: RegionId, id: u64) -> Option
     let stream = Stream::new(id, me, topic, mode, policy);
     let starts =
         if is_new && mode != Mode::Active { vec![0; topic.partitions.len()] } else { Vec::new() };
-    let gaps = catalog.all_gaps_of(topic).cloned().unwrap_or_default();
+    let gaps = catalog.recent_gaps_of(topic).cloned().unwrap_or_default();
     Some(Stream {
         home,
         follows: Some(key.to_owned()),
@@ -276,24 +279,27 @@ impl Regions {
         }
     }
 
-    /// Forgets the gaps before the records that any region still has, so that the map stays small.
-    pub(crate) async fn forget_gaps(&self) -> Result<()> {
+    /// Moves old gaps out of the map once it has many, so that failovers never fill it.
+    pub(crate) async fn archive_gaps(&self) -> Result<()> {
         let Some(me) = self.core.this_region() else { return Ok(()) };
-        let (mut edits, has_old) =
-            (Vec::new(), |it: &Stream| it.gaps.values().any(|all| all.len() > 1));
-        for (name, stream) in self.streams_where(|it| it.home == me && has_old(it)) {
-            let mut starts = vec![u64::MAX; stream.partitions() as usize];
+        let old_of =
+            |it: &Stream| it.gaps.values().map(|all| all.len().saturating_sub(1)).sum::<usize>();
+        let streams = self.streams_where(|it| it.home == me && old_of(it) > 0);
+        if streams.iter().map(|(_, it)| old_of(it)).sum::<usize>() <= OLD_GAPS_MAX {
+            return Ok(());
+        }
+        for (name, stream) in &streams {
             for region in self.other_regions().into_iter().chain([me]) {
                 let all =
-                    within(&self.core.rt, CALL_TIMEOUT, self.progress_in(region, &name, &stream))
+                    within(&self.core.rt, CALL_TIMEOUT, self.progress_in(region, name, stream))
                         .await?;
-                starts.iter_mut().zip(all).for_each(|(least, it)| *least = it.start.0.min(*least));
+                if !all.iter().all(|it| it.revision == stream.revision() && it.has_passed_gaps) {
+                    return Err(unavailable("a region has not passed the gaps"));
+                }
             }
-            edits.push(Edit::Trimmed(stream.id, starts));
         }
-        let changes =
-            self.core.catalog.borrow().regions().map.edited(&edits).is_ok_and(|it| it.is_some());
-        if changes { self.agree(&edits, &[]).await } else { Ok(()) }
+        let edits = streams.iter().map(|(_, it)| Edit::ArchiveGaps(it.id, it.epoch));
+        self.agree(&Vec::from_iter(edits), &[]).await
     }
 
     /// Publishes what has changed here: the definitions of this home, and the progress of copies.

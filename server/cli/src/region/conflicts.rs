@@ -174,7 +174,10 @@ impl Apply {
         for id in &ids {
             match apply(remote, id, &self.merge, !self.all).await {
                 Ok(()) => close(&remote.client, id, "applied", out).await?,
-                Err(failed) => failures.push(failed),
+                Err(failed) if failed.message.contains(id) => failures.push(failed),
+                Err(failed) => {
+                    failures.push(Fail { message: format!("{id}: {}", failed.message), ..failed })
+                }
             }
         }
         failures.iter().skip(1).for_each(|it| out.note(&it.message));

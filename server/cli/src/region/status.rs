@@ -143,7 +143,10 @@ fn print_regions(report: &Report, out: &mut Out) -> Result {
         vec![
             region.name.clone(),
             state.to_owned(),
-            region.round_trip_ms.map_or_else(|| "-".to_owned(), |ms| ms.to_string()),
+            region
+                .round_trip_ms
+                .filter(|_| region.reachable)
+                .map_or_else(|| "-".to_owned(), |ms| ms.to_string()),
             region.lag_records.to_string(),
             region.lag_ms.to_string(),
             region.addresses.join(","),

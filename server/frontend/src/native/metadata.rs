@@ -125,7 +125,7 @@ pub(super) fn topic_info(
             beside.get(p.group.0 as usize % beside.len().max(1)).filter(|_| !is_in_rack(leader))?;
         Some(on(p, *node))
     };
-    let has_gaps = catalog.all_gaps_of(topic).is_some();
+    let has_gaps = catalog.recent_gaps_of(topic).is_some();
     let replica = |r: &Replica| ReplicaInfo { id: r.id, node_id: r.node };
     let partition = |(n, p): (usize, &millpond_metadata::catalog::Partition)| {
         let leader = frontend.core.leaders.leader_or_preferred(p).0;

@@ -11,8 +11,10 @@ use super::{
         journal_owner,
     },
 };
+use crate::keyed::Record;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
 };
 
@@ -40,7 +42,7 @@ impl Catalog {
         next.first_ids =
             next.map.rules.keys().filter(|_| next.me().is_some()).map(first_id).collect();
         let record = (next != *self.regions).then(|| records::regions(&next));
-        let mut records = Vec::from_iter(record);
+        let mut records = Vec::from_iter(self.archived_gaps(&next).chain(record));
         if self.regions.me().is_some() && next.me().is_none() {
             let journals =
                 self.topics().filter(|it| it.internal && journal_owner(&it.name).is_some());
@@ -48,6 +50,24 @@ impl Catalog {
             records.push(records::ids(self.ids.after_deletion()));
         }
         Plan { records, topic: None }
+    }
+
+    /// Returns the records of the gaps that the `next` map drops, and tombstones for deleted topics.
+    fn archived_gaps(&self, next: &Regions) -> impl Iterator<Item = Record> {
+        let dropped = self.regions.map.streams.iter().filter_map(|(name, old)| {
+            let new = next.map.streams.get(name).filter(|it| it.id == old.id)?;
+            let before_new = |(partition, gaps): (&u32, &Vec<Range<u64>>)| {
+                let first = new.gaps.get(partition)?.first()?.start;
+                let earlier = &gaps[..gaps.partition_point(|gap| gap.end < first)];
+                (!earlier.is_empty()).then(|| (*partition, earlier.to_vec()))
+            };
+            let gaps = Some(Gaps::from_iter(old.gaps.iter().filter_map(before_new)))
+                .filter(|it| !it.is_empty())?;
+            let topic = self.topic(name).filter(|it| self.stream_of(it).is_some())?;
+            Some(records::gaps((topic.topic_id, next.map.version), Some(&gaps)))
+        });
+        let stale = self.old_gaps.keys().filter(|(id, _)| self.topic_by_id(*id).is_none());
+        dropped.chain(stale.map(|key| records::gaps(*key, None)))
     }
 
     /// Returns the gaps of the topics that are local under the `next` map.
@@ -58,7 +78,7 @@ impl Catalog {
         let ended = self.regions.map.streams.iter().filter(has_ended);
         let ended = ended.filter_map(|(name, _)| self.topic(name));
         let earlier = self.regions.former_gaps.keys().filter_map(|id| self.topic_by_id(*id));
-        let gaps = |topic: &Topic| Some((topic.topic_id, self.all_gaps_of(topic)?.clone()));
+        let gaps = |topic: &Topic| Some((topic.topic_id, self.recent_gaps_of(topic)?.clone()));
         ended.chain(earlier).filter_map(gaps).filter(|(_, gaps)| !gaps.is_empty()).collect()
     }
 

@@ -365,6 +365,8 @@ pub struct Catalog {
     /// The initial members of the catalog's Raft group; empty while it is unreplicated.
     meta_first: Vec<Replica>,
     regions: Arc<Regions>,
+    /// The gaps that have left the region map, by the id of their topic and the version of that map.
+    old_gaps: BTreeMap<(u64, u64), regions::Gaps>,
     version: ClusterVersion,
     balancing: Balancing,
     zones: Zones,
@@ -403,6 +405,7 @@ impl Catalog {
             nodes: BTreeMap::new(),
             meta_first: Vec::new(),
             regions: Arc::default(),
+            old_gaps: BTreeMap::new(),
             version: ClusterVersion::FIRST,
             balancing: Balancing::default(),
             zones: Zones::new(),
@@ -703,6 +706,11 @@ impl Catalog {
             MetaRecord::Regions(regions) => {
                 self.regions = regions.into();
                 Ok(vec![Effect::Regions])
+            }
+            MetaRecord::Gaps(key, gaps) => {
+                self.old_gaps.remove(&key);
+                self.old_gaps.extend(gaps.map(|gaps| (key, gaps)));
+                Ok(Vec::new())
             }
             MetaRecord::Version(version) => {
                 self.version = version;

@@ -19,6 +19,7 @@
 //!   restore          {"v":1,"state":{"id":77,"request":{..},"time_ms":77,"state":"copying",..}}
 //!   meta             {"v":1,"first":[[1,1]]}
 //!   regions          {"v":1,"state":{"cluster":77,"map":{..},"promised":{..},"accepted":null}}
+//!   gaps/<id>/<n>    {"v":1,"state":{"0":[{"start":900,"end":20000000000}]}}
 //!   quota/<client>   {"v":1,"produce_bytes_per_s":1000,"fetch_bytes_per_s":0}
 //!   user-quota/[..]  {"v":1,"produce_bytes_per_s":0,"fetch_bytes_per_s":1000}
 //!   user/<m>/<name>  {"v":1,"iterations":15000,"salt":"00ff","stored_key":"00ff",
@@ -36,6 +37,7 @@
 //! - `login-secret` keys the fake credentials of unknown users. It is written with the first user.
 //! - An ACL is stored entirely in its key:
 //!   `acl/["topic","literal","orders","User:ann","*","read","allow"]`.
+//! - `gaps/<id>/<n>` has the gaps of a topic that version `n` of the region map has dropped.
 //! - In a region, each user and each ACL has a stamp: `stamp/user/ann`, or `stamp/acl/[..]`.
 //! - A user's quota has the key `user-quota/["ann",null]`, or `user-quota/["ann","app"]` for one
 //!   client id.
@@ -74,7 +76,7 @@ use super::{
     LogDirId, META, Namespace, Node, Partition, Quota, QuotaEntity, Renamed, Replica, Replicas,
     Restore, Sharding, Topic, TopicSettings,
     balancing::{Balancing, Zones},
-    regions::Regions,
+    regions::{Gaps, Regions},
     shard_map::{
         ShardMap,
         as_hex::{hex, of_hex},
@@ -117,6 +119,8 @@ pub(super) enum MetaRecord {
     Node(u64, Option<Node>),
     MetaFirst(Vec<Replica>),
     Regions(Box<Regions>),
+    /// By the id of a topic and a version of the region map.
+    Gaps((u64, u64), Option<Gaps>),
     Version(ClusterVersion),
     Balancing(Balancing),
     Zones(Zones),
@@ -432,6 +436,11 @@ pub(super) fn account(name: &str, account: Option<&Account>) -> Record {
     Record { key: format!("account/{name}").into(), value }
 }
 
+pub(super) fn gaps((topic_id, version): (u64, u64), gaps: Option<&Gaps>) -> Record {
+    let value = gaps.map(|state| json(&StateValue { v: VERSION, state }));
+    Record { key: format!("gaps/{topic_id}/{version}").into(), value }
+}
+
 pub(super) fn stamp(subject: &str, stamp: Option<Stamp>) -> Record {
     let value = stamp.map(|state| json(&StateValue { v: VERSION, state }));
     Record { key: format!("stamp/{subject}").into(), value }
@@ -595,6 +604,11 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
     if let Some(name) = text.strip_prefix("account/") {
         let value = value.map(|v| parse::<AccountValue>(key, v)).transpose()?;
         return Ok(MetaRecord::Account(name.to_owned(), value.map(|v| v.account)));
+    }
+    if let Some((id, version)) = text.strip_prefix("gaps/").and_then(|it| it.split_once('/')) {
+        let numbers = id.parse().ok().zip(version.parse().ok());
+        let value = value.map(|v| parse::<StateValue<_>>(key, v)).transpose()?.map(|v| v.state);
+        return Ok(MetaRecord::Gaps(numbers.ok_or_else(|| bad("invalid numbers".into()))?, value));
     }
     if let Some(subject) = text.strip_prefix("stamp/") {
         let value = value.map(|v| parse::<StateValue<_>>(key, v)).transpose()?;

@@ -136,8 +136,10 @@ impl Catalog {
     /// Returns the offsets that failovers have skipped in a partition, also if its replication has
     /// ended since.
     #[must_use]
-    pub fn gaps_of(&self, topic: &Topic, partition: u32) -> &[Range<u64>] {
-        self.all_gaps_of(topic).and_then(|all| all.get(&partition)).map_or(&[], Vec::as_slice)
+    pub fn gaps_of(&self, topic: &Topic, partition: u32) -> Vec<Range<u64>> {
+        let archived = self.old_gaps.range((topic.topic_id, 0)..=(topic.topic_id, u64::MAX));
+        let all = archived.map(|(_, gaps)| gaps).chain(self.recent_gaps_of(topic));
+        all.filter_map(|gaps| gaps.get(&partition)).flatten().cloned().collect()
     }
 
     /// Like [`Catalog::gaps_of`], for a response and by the name of the topic.
@@ -147,9 +149,9 @@ impl Catalog {
         all.map(|it| Gap { start: it.start, end: it.end }).collect()
     }
 
-    /// Like [`Catalog::gaps_of`], for all partitions.
+    /// Returns the gaps of a topic that are not archived. They include the last of each partition.
     #[must_use]
-    pub fn all_gaps_of(&self, topic: &Topic) -> Option<&Gaps> {
+    pub fn recent_gaps_of(&self, topic: &Topic) -> Option<&Gaps> {
         let current = self.stream_of(topic).map(|stream| &stream.gaps);
         current.or_else(|| self.regions.former_gaps.get(&topic.topic_id))
     }

@@ -88,7 +88,7 @@ impl Role {
             is_voided: map.is_voided(me, stream) || is_own_journal && map.must_revert(me),
             is_converting: stream.next_mode.is_some(),
             lack: stream.lacking.get(&me).copied(),
-            gaps: stream.gaps.get(&number).cloned().unwrap_or_default(),
+            gaps: catalog.gaps_of(topic, number),
         })
     }
 

@@ -8,9 +8,12 @@ use super::moves::Takeover;
 use crate::catalog::PARTITIONS_PER_TOPIC_MAX;
 use std::net::SocketAddr;
 
-/// Maximum size of the map after an addition. A record of the catalog holds two maps, and failovers
-/// must still fit.
-const MAP_BYTES_MAX: usize = 256 << 10;
+/// Maximum size of the map after an addition, with the room for failovers. A record of the catalog
+/// holds two maps.
+const MAP_BYTES_MAX: usize = 448 << 10;
+/// The room for what failovers add to a stream and to each partition, until gaps are archived.
+const STREAM_ROOM_BYTES: usize = 160;
+const PARTITION_ROOM_BYTES: usize = 100;
 const NAME_BYTES_MAX: usize = 63;
 const HOST_BYTES_MAX: usize = 253;
 const ADDRESSES_MAX: usize = 16;
@@ -54,8 +57,9 @@ pub enum Edit {
     Move(String, RegionId),
     /// Ends moves: the new home accepts writes.
     Open(Takeover),
-    /// Forgets the gaps of a stream that end before these offsets, except for the last of each partition.
-    Trimmed(u64, Vec<u64>),
+    /// Leaves all gaps of a stream but the last of each partition to the catalogs of the regions. All
+    /// must have the stream at this epoch.
+    ArchiveGaps(u64, u32),
     /// Begins a failover of a region that is not lost.
     Resign(RegionId),
     /// Ends the failover of a region, whose journal is at this epoch.
@@ -99,9 +103,9 @@ impl RegionMap {
         next.deleted.retain(|_, pending| !pending.is_empty());
         let is_addition =
             |it: &Edit| matches!(it, Edit::Replicate(..) | Edit::Redefine(..) | Edit::AddRule(..));
-        if edits.iter().any(is_addition) && super::encode(&next).len() > MAP_BYTES_MAX {
-            let limit = format!("more than {MAP_BYTES_MAX} bytes");
-            return Err(Refusal(format!("the replicated topics' definitions would take {limit}")));
+        if edits.iter().any(is_addition) && next.bytes_max() > MAP_BYTES_MAX {
+            let limit = "about 600 topics and collections, or 4,000 partitions";
+            return Err(Refusal(format!("the map of the regions is full: it holds {limit}")));
         }
         Ok((next != *self).then(|| Self { version: self.version.saturating_add(1), ..next }))
     }
@@ -109,7 +113,17 @@ impl RegionMap {
     /// Whether the topics that are being created at the same time may not fit any more.
     #[must_use]
     pub fn is_nearly_full(&self) -> bool {
-        super::encode(self).len() > MAP_BYTES_MAX - MAP_BYTES_MAX / 16
+        self.bytes_max() > MAP_BYTES_MAX - MAP_BYTES_MAX / 16
+    }
+
+    /// Returns the size that failovers can give the encoded map. Their traces so far do not count.
+    fn bytes_max(&self) -> usize {
+        let (mut bare, mut room) = (self.clone(), 0);
+        for (_, stream) in bare.homed_mut() {
+            (stream.gaps, stream.opening, stream.after, stream.lacking) = Default::default();
+            room += STREAM_ROOM_BYTES + PARTITION_ROOM_BYTES * stream.partitions() as usize;
+        }
+        super::encode(&bare).len() + room
     }
 
     fn apply(&mut self, edit: &Edit) -> Result<(), Refusal> {
@@ -145,7 +159,12 @@ impl RegionMap {
             Edit::Rejoin(id) => self.journals.values_mut().for_each(|it| _ = it.dropped.remove(id)),
             Edit::Move(group, to) => self.move_group(group, *to)?,
             Edit::Open(takeover) => self.open(takeover),
-            Edit::Trimmed(id, starts) => _ = self.stream_mut(*id).map(|it| it.forget_gaps(starts)),
+            Edit::ArchiveGaps(id, epoch) => {
+                let stream = self.stream_mut(*id).filter(|it| it.epoch == *epoch);
+                for gaps in stream.into_iter().flat_map(|it| it.gaps.values_mut()) {
+                    gaps.drain(..gaps.len().saturating_sub(1));
+                }
+            }
             Edit::Resign(id) => self.begin_failover(*id),
             Edit::Close(epoch, takeover) => self.close(*epoch, takeover),
             Edit::Reverted(id, tenure) => {

@@ -203,15 +203,6 @@ impl Stream {
         self.move_to(self.moving_from.unwrap_or(self.home));
     }
 
-    pub(super) fn forget_gaps(&mut self, starts: &[u64]) {
-        for (gaps, start) in
-            self.gaps.iter_mut().filter_map(|(n, it)| Some((it, starts.get(*n as usize)?)))
-        {
-            let passed = gaps.partition_point(|gap| gap.end <= *start);
-            gaps.drain(..passed.min(gaps.len().saturating_sub(1)));
-        }
-    }
-
     /// Whether an opening ends the current move.
     fn awaits(&self, opening: &Opening) -> bool {
         self.epoch == opening.epoch && self.moving_from.is_some()

@@ -129,9 +129,16 @@ fn skipped_offsets_stay_skipped() {
     assert_eq!(gaps_after(3 * G + 5), [(900, 3 * G), (3 * G + 5, 5 * G)]);
     assert_eq!(gaps_after(890), [(890, 6 * G)]);
     assert_eq!(gaps_after(6 * G + 1).len(), 2);
-    let trimmed = edit(&map, Edit::Trimmed(7, vec![9 * G, 6 * G - 1]));
-    assert_eq!([0, 1].map(|partition| trimmed.streams["t"].gaps[&partition].len()), [1, 2]);
-    assert_eq!(decode(&encode(&trimmed)), Ok(trimmed));
+    assert_eq!(decode(&encode(&map)), Ok(map.clone()));
+
+    let (mut catalog, archived) =
+        (with_topic(), edit(&map, Edit::ArchiveGaps(7, map.streams["t"].epoch)));
+    [&map, &archived].into_iter().for_each(|map| learn(&mut catalog, 1, map));
+    assert_eq!(archived.streams["t"].gaps[&0].len(), 1);
+    assert_eq!(
+        catalog.gaps_of(catalog.topic("t").expect("it exists"), 0),
+        map.streams["t"].gaps[&0]
+    );
 }
 
 #[test]
