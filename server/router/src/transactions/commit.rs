@@ -362,12 +362,20 @@ impl Router {
         let (documents, after) = (Transactions::new(self, &caller), effects.view.time);
         let publisher = (!effects.events.is_empty()).then(|| self.take_publisher());
         let awaits_changes = effects.awaits_changes;
+        // After a failover, only the record of its preparation shows all that it has written to.
+        let has_home = |shard: &GroupId| self.home_mode_of(*shard).is_some();
+        let must_prepare = !effects.is_replay && effects.participants.iter().any(has_home);
         let (manifest, _memory) = self.manifest_of(id, effects, publisher);
         let (shards, has_one_part) = (manifest.participants.clone(), manifest.has_one_part());
         if shards.is_empty() {
             return report(Ok(after));
         }
-        match documents.commit_locally(id, after, &manifest).await {
+        let local = if must_prepare {
+            Ok(None)
+        } else {
+            documents.commit_locally(id, after, &manifest).await
+        };
+        match local {
             Ok(None) => {}
             Ok(Some(time)) => {
                 self.cluster().observe_cluster_time(time);
