@@ -1,4 +1,5 @@
-//! The commands of README.md and of a guide, one after the other in one shell, as a newcomer pastes them.
+//! The commands of README.md and of a guide, one after the other in one shell, as a newcomer pastes
+//! them.
 
 use crate::harness::{command::MILLPOND, program::tool, server};
 use std::{

@@ -79,8 +79,8 @@ impl Coordinator {
     /// than the group's own. One with a producer id is always taken.
     ///
     /// # Errors
-    /// While it cannot be taken over: the group has members here, which have positions of their own;
-    /// the partition is not known yet; or a later import is not applied yet.
+    /// While it cannot be taken over: the group has members here, which have positions of their
+    /// own; the partition is not known yet; or a later import is not applied yet.
     pub fn import(&mut self, offset: &CommittedOffset) -> Result<Option<Record>, Deferred> {
         let &CommittedOffset { ref group, ref position, committed_ms, producer_id, .. } = offset;
         let part = Part { topic: self.interned(&position.topic), partition: position.partition };

@@ -230,7 +230,8 @@ pub(crate) struct Progress {
     pub(crate) updated_ms: i64,
     /// Identifies the log to which `next` belongs, if the source is replicated; else 0.
     pub(crate) log: u64,
-    /// The records before this offset may be processed already, under the offsets of another region.
+    /// The records before this offset may be processed already, under the offsets of another
+    /// region.
     pub(crate) repeated_end: Offset,
     /// Why the next batch has failed.
     pub(crate) error: Option<String>,

@@ -1,7 +1,7 @@
 //! The agent's part in giving all regions the same users, roles and ACLs.
 //!
-//! It compares a digest with each other region, and pulls what differs. So a change arrives from any
-//! region that has it.
+//! It compares a digest with each other region, and pulls what differs. So a change arrives from
+//! any region that has it.
 
 use crate::{
     Regions,

@@ -40,8 +40,8 @@ pub enum RegionCommand {
         /// Whether it is gone for good: its vote is not needed, and its homes move without it.
         force: bool,
     },
-    /// Gives all regions a topic or a collection that only this one has, or all that match a pattern,
-    /// now and later. For those that are replicated, it changes the mode or the policy.
+    /// Gives all regions a topic or a collection that only this one has, or all that match a
+    /// pattern, now and later. For those that are replicated, it changes the mode or the policy.
     Replicate {
         /// The name of a topic, of a database, or `database.collection`; or a pattern with `*`.
         topic: String,
@@ -57,7 +57,8 @@ pub enum RegionCommand {
     },
     /// Moves homes without losing a write, and waits until the new home accepts writes.
     Switchover {
-        /// A topic, a database or a pattern, which moves with all that share its home; `None` for all.
+        /// A topic, a database or a pattern, which moves with all that share its home; `None` for
+        /// all.
         topic: Option<String>,
         /// The name of the new home.
         to: String,
@@ -335,7 +336,7 @@ impl Regions {
             let reply = self.call_region(region, Call::FindProjection(name.to_owned())).await?;
             if let Some(projection) = reply.decode::<Option<String>>()? {
                 return Err(refused(format_args!(
-                    "{name} cannot change to or from active mode: drop the projection {projection} first"
+                    "{name} cannot change to or from active mode: drop {projection} first"
                 )));
             }
         }

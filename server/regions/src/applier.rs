@@ -333,7 +333,7 @@ impl Regions {
         };
         match Box::pin(together).await {
             Err(DocumentError::Failed(error)) if error.code == Code::TRANSACTION_TOO_LARGE => {
-                tracing::warn!(%error, "a transaction of another region is too large for the memory of this one, and is applied in pieces");
+                tracing::warn!(%error, "applying a large transaction of another region in pieces");
                 Box::pin(self.replay_as(&self.patient_caller(), changes)).await
             }
             result => result,

@@ -1,8 +1,8 @@
 //! Finds ends of a region's logs that divide no transaction, and have the causes of each.
 //!
 //! A transaction that writes to a stream with a home is *decided* at a partition that is watched
-//! here: a shard that prepares it, or its producer's coordinator. That counts its commits, and knows
-//! of the transaction until all its effects are in their logs. There are four rounds:
+//! here: a shard that prepares it, or its producer's coordinator. That counts its commits, and
+//! knows of the transaction until all its effects are in their logs. There are four rounds:
 //!
 //! 1. *Hold*: each partition notes its count, and then waits until it has no commit under way.
 //! 2. *Read* the ends of the logs with consumers' offsets and projections' progress.
@@ -228,7 +228,8 @@ fn check_marked(core: &Core, logs: &[Covered], marks: &Marks) -> Result<()> {
 }
 
 impl Regions {
-    /// Notes which partitions of this core the barrier watches. Their roles must follow the catalog.
+    /// Notes which partitions of this core the barrier watches. Their roles must follow the
+    /// catalog.
     pub(crate) fn update_watched(&self) {
         let ((version, logs), mut watched) =
             (covered(&self.core), self.contacts.watched.borrow_mut());

@@ -47,7 +47,8 @@ impl Regions {
         self.call_region(region, call).await?.decode()
     }
 
-    /// Waits until the regions that are not lost have applied all that this one has written as a home.
+    /// Waits until the regions that are not lost have applied all that this one has written as a
+    /// home.
     pub(crate) async fn await_followers(&self) -> Result<()> {
         let (me, tenure) =
             (self.core.this_region().ok_or_else(unconfirmed)?, self.core.catalog.borrow().tenure());

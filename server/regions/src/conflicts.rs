@@ -94,7 +94,10 @@ impl Unreplicated {
 
 /// Returns the parts of a conflict that hold a document, numbered from `first`.
 fn parts_of(name: &str, first: usize, contents: &Document) -> Vec<Document> {
-    let part = |(n, bytes)| doc! {"_id": format!("{name}/{n}"), "partOf": name, "bytes": Value::binary(0, bytes)};
+    let part = |(n, bytes)| {
+        let id = format!("{name}/{n}");
+        doc! {"_id": id, "partOf": name, "bytes": Value::binary(0, bytes)}
+    };
     (first..).zip(contents.as_bytes().chunks(DOCUMENT_BYTES_MAX)).map(part).collect()
 }
 
@@ -114,7 +117,8 @@ impl Regions {
         } = transaction;
         let first = topics.first().cloned().unwrap_or_default();
         let changes = changes.iter().map(|((to, _), (id, [before, after]))| {
-            doc! {"topic": &to.topic, "key": id.get("_id"), "before": before.as_ref(), "after": after.as_ref()}
+            let (before, after) = (before.as_ref(), after.as_ref());
+            doc! {"topic": &to.topic, "key": id.get("_id"), "before": before, "after": after}
         });
         let details = doc! {
             "topics": Array::from_iter(topics),
@@ -220,7 +224,8 @@ impl Regions {
         let mut all = parts_of(name, written, &whole);
         // Lists select and sort by these.
         let time = details.get("time").or_else(|| details.get("loser")?.as_document()?.get("time"));
-        let rest = doc! {"parts": (written + all.len()) as i32, "time": time, "topics": details.get("topics")};
+        let parts = (written + all.len()) as i32;
+        let rest = doc! {"parts": parts, "time": time, "topics": details.get("topics")};
         all.push(joined(&head, &rest));
         all
     }

@@ -152,8 +152,8 @@ impl Regions {
         Ok(())
     }
 
-    /// Creates, updates and deletes this region's copies, unless that was done for this state of the
-    /// catalog.
+    /// Creates, updates and deletes this region's copies, unless that was done for this state of
+    /// the catalog.
     pub(crate) async fn update_copies(&self, done_for: &mut Option<u64>) -> Result<()> {
         let (version, mut result) = (self.core.catalog.version(), Ok(()));
         if *done_for == Some(version) {

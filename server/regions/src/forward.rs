@@ -32,8 +32,8 @@ impl Regions {
         Ok(Produced { base_offset, duplicate, append_time_ms, start_offset })
     }
 
-    /// Appends the events of a transaction in the home of their topic; `None` if that is this region,
-    /// or was when the transaction committed.
+    /// Appends the events of a transaction in the home of their topic; `None` if that is this
+    /// region, or was when the transaction committed.
     pub(crate) async fn publish_at_home(
         &self,
         partition: ShardId,

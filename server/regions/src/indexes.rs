@@ -1,6 +1,7 @@
 //! Gives the copies of a collection the indexes of its home.
 //!
-//! They travel in the home's journal. A copy requests them only with the history, or in active mode.
+//! They travel in the home's journal. A copy requests them only with the history, or in active
+//! mode.
 
 use crate::{
     Regions,

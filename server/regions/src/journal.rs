@@ -1,4 +1,5 @@
-//! The format of a region's journal: a plain topic with one partition, which only that region writes.
+//! The format of a region's journal: a plain topic with one partition, which only that region
+//! writes.
 //!
 //! A cut is a sequence of [`Part`]s. Each is encoded, compressed, and divided into *fragments*, so
 //! that the smallest log takes it. A fragment is a batch with one record, whose key is:

@@ -1,8 +1,8 @@
 //! Replication between regions: clusters that survive alone, and agree on a map of what they share.
 //!
 //! ```text
-//!   home      partitions -> barrier -> cutter -> journal --push--> journal -> applier -> partitions
-//!   active    partition  <--------------------- pull ---------------------------------- partition
+//!   home    partitions -> barrier -> cutter -> journal --push--> journal -> applier -> partitions
+//!   active  partition  <--------------------- pull ---------------------------------- partition
 //! ```
 //!
 //! What a region writes as a home travels in its *journal*, a sequence of *cuts* that divide no
@@ -20,7 +20,8 @@
 //!   [`collect`] read the local [`logs`]; [`push`] sends the result; the [`applier`] applies it
 //! - failovers: [`revert`] undoes what one has left behind; [`conflicts`] keeps what loses, unless
 //!   [`retries`] finds it in the topic
-//! - clients: [`forward`] brings their writes to the home, [`confirm`] lets them wait for a majority
+//! - clients: [`forward`] brings their writes to the home, [`confirm`] lets them wait for a
+//!   majority
 //! - calls: [`transport`] carries the [`messages`], and [`serve`] executes them
 //! - [`stored`]: positions that outlast a leader
 

@@ -331,7 +331,8 @@ proto_enums! {
         15 => FindProjection(1: source),
     }
     PartitionCall {
-        2 => Append { 1: batch, 2: synced, 3: may_skip }, 3 => Write(1: request), 6 => Pull(1: pull),
+        2 => Append { 1: batch, 2: synced, 3: may_skip }, 3 => Write(1: request),
+        6 => Pull(1: pull),
         7 => Progress, 8 => End, 9 => ConfirmedEnd, 10 => Copy(1: piece), 11 => Push(1: push),
         12 => AwaitApplied { 1: end, 2: saved }, 13 => Changed, 14 => Cut(1: demand),
     }

@@ -86,9 +86,11 @@ impl Worker {
             self.persist(async || Box::pin(self.revert(&positions, &mut barrier)).await).await;
         tracing::warn!(
             commits = count,
-            "this region has reverted what a failover has left behind; see `millpond region conflicts list`"
+            "this region has reverted what a failover has left behind; see `millpond region \
+             conflicts list`"
         );
-        // The status is healthy after the edit, so the other regions should list the conflicts by then.
+        // The status is healthy after the edit, so the other regions should list the conflicts by
+        // then.
         let _ = within(&self.core.rt, 2 * CALL_TIMEOUT, self.await_conflicts()).await;
         let edit = [Edit::Reverted(self.role.me, self.core.catalog.borrow().tenure())];
         self.persist(async || {

@@ -108,7 +108,8 @@ impl Regions {
         self.core.documents(&caller()).metadata().catch_up().await.map_err(unavailable)?;
         let map = me.map(|_| self.core.catalog.borrow().regions().map.clone()).unwrap_or_default();
         if let Some(me) = me {
-            // The lag then includes all writes so far. A failure shows in the progress, if it lasts.
+            // The lag then includes all writes so far. A failure shows in the progress, if it
+            // lasts.
             let _ = within(rt, TIMEOUT / 3, self.request_cut(me, map.tenure(me), false)).await;
         }
         let journal_of = async |region: &RegionId| {

@@ -87,7 +87,8 @@ impl Worker {
 }
 
 impl Regions {
-    /// Executes statements. An insert may find its document to exist. Returns the number of changes.
+    /// Executes statements. An insert may find its document to exist. Returns the number of
+    /// changes.
     pub(crate) async fn write_local(&self, name: &str, statements: Vec<Statement>) -> Result<u64> {
         let (caller, namespace) =
             (self.patient_caller(), Namespace::parse(name).map_err(unavailable)?);

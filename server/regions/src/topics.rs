@@ -44,7 +44,8 @@ impl Worker {
         writer.or_else(|| any().copied()).ok_or_else(|| unavailable("no other region is reachable"))
     }
 
-    /// Pulls what follows the end of the log. Also returns [`Page::committed`](crate::messages::Page).
+    /// Pulls what follows the end of the log. Also returns
+    /// [`Page::committed`](crate::messages::Page).
     pub(crate) async fn pull_piece(
         &self,
         source: RegionId,

@@ -31,7 +31,7 @@ pub(super) struct Merge {
 type Versions<'a> = [Option<&'a Bson>; 3];
 
 impl Merge {
-    /// Returns the value that a field must get, or the path of a field that both sides have changed.
+    /// Returns the new value of a field, or the path of one that both sides have changed.
     fn merge(&self, path: &str, versions: Versions<'_>) -> Result<Option<Bson>, String> {
         let ([before, after, current], is_in) =
             (versions, |all: &[String]| all.iter().any(|it| it == path));

@@ -121,7 +121,10 @@ function Contents({ conflict: { tree, topics, kind } }) {
   const records = get(tree, "records")?.items ?? [get(tree, "record") ?? []].flat();
   return [
     get(tree, "loser") &&
-      html`<${Sides} title=${titleOf(tree)} sides=${[side("winner", first), side("loser", second)]} />`,
+      html`<${Sides}
+        title=${titleOf(tree)}
+        sides=${[side("winner", first), side("loser", second)]}
+      />`,
     get(tree, "changes")?.items?.map(change),
     records.length > 0 && html`<${Records} records=${records} topic=${topics[0]} />`,
   ];

@@ -40,7 +40,11 @@ export function regionProblems(status) {
   const problems = status.regions
     .map((region) => [region.name, stateOf(region, status)[1]])
     .filter(([, state]) => advice[state])
-    .map(([name, state]) => ["warn", `the region ${name} is ${state}`, html`${advice[state]} ${see}`]);
+    .map(([name, state]) => [
+      "warn",
+      `the region ${name} is ${state}`,
+      html`${advice[state]} ${see}`,
+    ]);
   if (!status.hasLease) {
     const summary = "this region has no contact with a majority of the regions";
     problems.unshift(["bad", summary, html`It accepts no writes as a home. ${see}`]);
@@ -131,7 +135,12 @@ function Homes({ status }) {
     ["Actions", move],
   ];
   const empty = "Nothing is replicated. Begin with `millpond region replicate`.";
-  return html`<${Table} label="Homes" rows=${groupsOf(status)} columns=${columns} empty=${empty} />`;
+  return html`<${Table}
+    label="Homes"
+    rows=${groupsOf(status)}
+    columns=${columns}
+    empty=${empty}
+  />`;
 }
 
 function Status({ status }) {

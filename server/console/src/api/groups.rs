@@ -47,7 +47,10 @@ async fn uncommitted(client: &Client, group: &DescribeGroupReply) -> Result<Vec<
         let described = client.admin().describe_topic(topic).await?.0;
         rows.extend(lacking.zip(found.as_chunks().0).map(|(partition, [start, end])| {
             let records = count_in(&described, partition, *start..*end);
-            json!({ "topic": topic, "partition": partition, "start": start, "end": end, "records": records })
+            json!({
+                "topic": topic, "partition": partition, "start": start, "end": end,
+                "records": records,
+            })
         }));
     }
     Ok(rows)

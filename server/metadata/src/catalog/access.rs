@@ -87,7 +87,8 @@ impl Catalog {
         })
     }
 
-    /// Adds the stamps of the users and ACLs that a plan changes, if the cluster is or was a region.
+    /// Adds the stamps of the users and ACLs that a plan changes, if the cluster is or was a
+    /// region.
     pub fn stamped(&self, mut plan: Plan, now_ms: i64) -> Plan {
         let me = self.regions.me().filter(|_| self.version >= ClusterVersion::REGION_JOURNALS);
         if me.is_none() && self.stamps.iter().next().is_none() {

@@ -52,7 +52,8 @@ impl Catalog {
         Plan { records, topic: None }
     }
 
-    /// Returns the records of the gaps that the `next` map drops, and tombstones for deleted topics.
+    /// Returns the records of the gaps that the `next` map drops, and tombstones for deleted
+    /// topics.
     fn archived_gaps(&self, next: &Regions) -> impl Iterator<Item = Record> {
         let dropped = self.regions.map.streams.iter().filter_map(|(name, old)| {
             let new = next.map.streams.get(name).filter(|it| it.id == old.id)?;
@@ -161,7 +162,8 @@ impl Catalog {
         })
     }
 
-    /// Fails if a plan takes the name of a journal, or adds a topic that a pattern could not replicate.
+    /// Fails if a plan takes the name of a journal, or adds a topic that a pattern could not
+    /// replicate.
     pub fn check_new_names(&self, plan: &Plan, arrival: Arrival) -> Result<(), CatalogError> {
         let (map, me) = (&self.regions.map, self.regions.me());
         let put = plan.records.iter().filter(|record| record.value.is_some());
@@ -180,8 +182,8 @@ impl Catalog {
                 }
                 _ if rule.mode == Mode::Active => continue,
                 Arrival::WithData => format!(
-                    "what matches {pattern} must begin empty; use another name, and copy from there \
-                     with $merge or a producer"
+                    "what matches {pattern} must begin empty; use another name, and copy from \
+                     there with $merge or a producer"
                 ),
                 Arrival::WithIndexes if me != Some(rule.home) => {
                     format!("create it in its home, {}", map.name_of(rule.home))

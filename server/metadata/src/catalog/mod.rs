@@ -365,7 +365,8 @@ pub struct Catalog {
     /// The initial members of the catalog's Raft group; empty while it is unreplicated.
     meta_first: Vec<Replica>,
     regions: Arc<Regions>,
-    /// The gaps that have left the region map, by the id of their topic and the version of that map.
+    /// The gaps that have left the region map, by the id of their topic and the version of that
+    /// map.
     old_gaps: BTreeMap<(u64, u64), regions::Gaps>,
     version: ClusterVersion,
     balancing: Balancing,

@@ -1,8 +1,8 @@
 //! The times at which users and ACLs were last changed, in any region.
 //!
-//! A *subject* is a user with its passwords and roles, `user/<name>`, or the key of an ACL's record.
-//! The subjects are divided into 256 buckets. Regions compare a digest of each, and exchange only
-//! the buckets that differ.
+//! A *subject* is a user with its passwords and roles, `user/<name>`, or the key of an ACL's
+//! record. The subjects are divided into 256 buckets. Regions compare a digest of each, and
+//! exchange only the buckets that differ.
 
 use super::regions::RegionId;
 use crate::security::fingerprint;

@@ -83,7 +83,8 @@ pub trait Home: Any {
         append: RegionalAppend,
     ) -> LocalBoxFuture<'static, Result<Produced, NodeError>>;
 
-    /// Appends the events of a transaction in the home of their topic; `None` if that is this region.
+    /// Appends the events of a transaction in the home of their topic; `None` if that is this
+    /// region.
     fn publish(
         &self,
         core: &Rc<Core>,

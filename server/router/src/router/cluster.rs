@@ -106,7 +106,8 @@ pub trait Cluster {
         self: Rc<Self>,
         topic_id: u64,
     ) -> LocalBoxFuture<'static, Result<bool, Failure>>;
-    /// Appends the events of a transaction in the home of their topic; `None` if that is this region.
+    /// Appends the events of a transaction in the home of their topic; `None` if that is this
+    /// region.
     fn publish_at_home(
         self: Rc<Self>,
         partition: ShardId,

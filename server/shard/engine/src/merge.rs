@@ -2,8 +2,8 @@
 //!
 //! Each change is decided under the lock of its document. In active mode, its conflict is recorded
 //! before the change is staged, so a crash repeats a conflict and never loses one. The changes of a
-//! home are *replayed*: the later stamp wins. Validators and unique indexes do not apply: the region
-//! that took the write has enforced them.
+//! home are *replayed*: the later stamp wins. Validators and unique indexes do not apply: the
+//! region that took the write has enforced them.
 //!
 //! A document without valid keys in an index must neither stop the merge nor be missing from the
 //! index. In active mode, the home rejects it by writing its own version again. Any other region

@@ -15,7 +15,9 @@ eu, us, asia = REGIONS
 
 def open_bank():
     join()
-    eu.mongo.bank.accounts.insert_many([{"_id": "ann", "balance": 90}, {"_id": "bob", "balance": 0}])
+    eu.mongo.bank.accounts.insert_many(
+        [{"_id": "ann", "balance": 90}, {"_id": "bob", "balance": 0}]
+    )
     eu.cli("topic", "create", "bank.ledger", "--partitions", "1")
     eu.cli("produce", "bank.ledger", input="1\n2\n3\n")
     consumer = eu.consumer("audit")

@@ -41,7 +41,12 @@ class Site(Region):
         run(f"ip addr add {router}/24 dev {self.name}")
         run(f"ip link set {self.name} up")
         lines = [f"addr add {host}/24 dev eth0" for host in self.hosts]
-        for line in [*lines, "link set lo up", "link set eth0 up", f"route add default via {router}"]:
+        for line in [
+            *lines,
+            "link set lo up",
+            "link set eth0 up",
+            f"route add default via {router}",
+        ]:
             run(f"ip {line}", self.inside)
         run(f"init --quiet --data {DATA.name}/{self.hosts[0]}", [os.environ["PROGRAM"]])
         self.forward(True)

@@ -400,8 +400,8 @@ impl World {
         });
     }
 
-    /// Returns the regions that are lost or reverting and the topics that are moving or being copied, in any
-    /// region's map.
+    /// Returns the regions that are lost or reverting and the topics that are moving or being
+    /// copied, in any region's map.
     pub(super) fn unsettled(&self) -> Vec<String> {
         let mut all = Vec::new();
         for region in 0..self.plan().regions {

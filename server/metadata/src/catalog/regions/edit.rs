@@ -57,8 +57,8 @@ pub enum Edit {
     Move(String, RegionId),
     /// Ends moves: the new home accepts writes.
     Open(Takeover),
-    /// Leaves all gaps of a stream but the last of each partition to the catalogs of the regions. All
-    /// must have the stream at this epoch.
+    /// Leaves all gaps of a stream but the last of each partition to the catalogs of the regions.
+    /// All must have the stream at this epoch.
     ArchiveGaps(u64, u32),
     /// Begins a failover of a region that is not lost.
     Resign(RegionId),

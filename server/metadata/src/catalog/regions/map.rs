@@ -74,7 +74,8 @@ pub struct Journal {
     /// Increases when a failover has cut the journal off, and again when the region has reverted
     /// its later writes. So a write stays if a majority gets it in the tenure in which it was made.
     pub tenure: u32,
-    /// From the start of a failover until the region has reverted: the streams that it loses, by id.
+    /// From the start of a failover until the region has reverted: the streams that it loses, by
+    /// id.
     pub voided: BTreeMap<u64, Opening>,
     /// The regions for which the journal is no longer kept.
     pub dropped: BTreeSet<RegionId>,
@@ -272,7 +273,8 @@ impl RegionMap {
         self.topics().filter(move |(name, stream)| stream.group(name) == key)
     }
 
-    /// Returns the longest pattern that a name matches, and its rule. No pattern covers internal names.
+    /// Returns the longest pattern that a name matches, and its rule. No pattern covers internal
+    /// names.
     #[must_use]
     pub fn rule_for(&self, name: &str) -> Option<(&String, &Rule)> {
         let matching = self.rules.iter().filter(|(pattern, _)| matches(pattern, name));

@@ -111,7 +111,8 @@ impl RegionMap {
                 stream.cancel_move();
             }
             if !before.is_live(author) {
-                // The journals of the other streams must not wait for a history that is out of reach.
+                // The journals of the other streams must not wait for a history that is out of
+                // reach.
                 stream.lacking.values_mut().for_each(|stage| *stage = Lack::Copying);
             }
         }

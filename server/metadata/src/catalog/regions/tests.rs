@@ -72,7 +72,8 @@ fn seeded(map: &RegionMap, id: u64) -> RegionMap {
     map.edited(edits.as_flattened()).expect("it is allowed").expect("it changes the map")
 }
 
-/// Returns the map after the heir of `former` has opened its streams, with partitions that end here.
+/// Returns the map after the heir of `former` has opened its streams, with partitions that end
+/// here.
 fn closed(map: &RegionMap, former: RegionId, end: u64) -> RegionMap {
     let opening = |it: &Stream| (it.id, Opening { epoch: it.epoch, starts: vec![end; 2] });
     let streams = map.topics().map(|(_, it)| opening(it)).collect();

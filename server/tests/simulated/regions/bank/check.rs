@@ -167,7 +167,8 @@ impl Bank {
         }
     }
 
-    /// Notes the time without writes and the span of the conflicts, for each outage that has moved the home.
+    /// Notes the time without writes and the span of the conflicts, for each outage that has moved
+    /// the home.
     fn note_figures(&self, lost: &BTreeSet<u64>) {
         let (books, mut figures) = (self.books.borrow(), FIGURES.lock().unwrap());
         for (number, &(began, region, is_running)) in self.outages.iter().enumerate() {
