@@ -131,7 +131,7 @@ impl Worker {
         if !role.is_collection && !role.is_voided {
             self.persist(async || self.pass_gaps().await).await;
         }
-        if role.writes() {
+        if role.ends_transactions() {
             self.partition.regional.set_ready(self.state.term);
         }
         self.state.is_ready.set(true);

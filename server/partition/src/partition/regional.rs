@@ -304,6 +304,16 @@ impl Regional {
         self.ready_in.get() == Some(term)
     }
 
+    /// Whether the leader of `term` may append the events of a transaction that has committed.
+    ///
+    /// A role that only ends transactions must be confirmed too. If the region has become the home
+    /// again meanwhile, the events of the new tenure would land in the gap of the old one.
+    pub fn accepts_events(&self, term: Term) -> bool {
+        self.role.borrow().as_ref().is_none_or(|role| {
+            role.ends_transactions() && (role.mode == Mode::Active || self.is_ready(term))
+        })
+    }
+
     /// Returns why the leader of `term` must not accept a client's write at the moment.
     pub fn obstacle(&self, term: Term, has_lease: impl Fn() -> bool) -> Option<&'static str> {
         if self.is_held.get() {
@@ -385,5 +395,44 @@ impl Regional {
             }
             changed.await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A node that has restarted can lead with a role from before its region became the home again.
+    #[test]
+    fn events_wait_until_a_role_that_only_ends_transactions_is_confirmed() {
+        let copy = Role {
+            topic: "ledger".into(),
+            number: 0,
+            stream: 1,
+            mode: Mode::Home,
+            is_collection: false,
+            me: 0,
+            peers: vec![1, 2],
+            writer: Some(1),
+            home: 1,
+            epoch: 1,
+            tenure: 0,
+            revision: 1,
+            former_home: None,
+            is_voided: false,
+            is_converting: false,
+            lack: None,
+            gaps: Vec::new(),
+        };
+        let accepts = |role: Role| {
+            let regional = Regional::default();
+            regional.role.replace(Some(Rc::new(role)));
+            regional.set_ready(Term(1));
+            [Term(1), Term(2)].map(|term| regional.accepts_events(term))
+        };
+        assert_eq!(accepts(Role { is_voided: true, ..copy.clone() }), [true, false]);
+        assert_eq!(accepts(Role { former_home: Some(0), ..copy.clone() }), [true, false]);
+        assert_eq!(accepts(Role { writer: Some(0), ..copy.clone() }), [true, false]);
+        assert_eq!(accepts(copy), [false, false]);
     }
 }

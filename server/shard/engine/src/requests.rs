@@ -16,7 +16,6 @@ use millpond_batch::Header;
 use millpond_log::{DiskUse, LogError};
 use millpond_partition::{
     CAPACITY_WAIT, NodeError,
-    regional::Role,
     usage::{EXAMINED_NS, REQUEST_NS},
 };
 use millpond_runtime::{GroupId, LocalBoxFuture, Rt};
@@ -271,10 +270,7 @@ async fn publish(host: &dyn Host, group: GroupId, batch: &[u8]) -> Result<Respon
     if partition.find_published(&header).await.map_err(of_partition)?.is_some() {
         return Ok(Response::Transaction(Status::Done));
     }
-    let term = partition.serves().map_err(of_partition)?;
-    let is_unready = |role: &Role| role.takes_transactions() && !partition.regional.is_ready(term);
-    if partition.regional.role().is_some_and(|role| !role.ends_transactions() || is_unready(&role))
-    {
+    if !partition.regional.accepts_events(partition.serves().map_err(of_partition)?) {
         return Err(unavailable("the home of the partition is moving"));
     }
     // The transaction has committed, so no limit of the topic may refuse its events.
