@@ -28,6 +28,9 @@ pub struct RaftConfig {
     /// A group uses leases only if all its nodes enable them. A node that disables them must stay
     /// down for [`RaftConfig::election_ticks`].
     pub lease_drift_percent: Option<u8>,
+    /// The most nodes among which each sends heartbeats to all. In a larger cluster only those do
+    /// that share a group, and the leader of a larger group confirms reads in batches.
+    pub mesh_nodes_max: usize,
     /// Seed for the randomized election timeouts.
     pub seed: u64,
     /// Maximum entry bytes per message; at least one entry is always sent.
@@ -63,6 +66,7 @@ impl Default for RaftConfig {
             commit_notify_delay: Duration::from_millis(20),
             eager_commit_below: 16,
             lease_drift_percent: None,
+            mesh_nodes_max: 16,
             seed: 0,
             message_bytes_max: 1 << 20,
             messages_in_flight_max: 64,

@@ -10,6 +10,7 @@
 //! - the write path: `propose`, then `ready`; on followers `incoming`, then `ready`; `commits`
 //! - `reads`: linearizable reads
 //! - `lifecycle`, `leadership`: opening and closing replicas; elections and failure detection
+//! - `partners`: the nodes that get heartbeats
 //! - `catch_up`, `snapshot_send`, `snapshot_receive`: lagging followers
 //! - `damage`: corrupt replicas
 //! - `inspect`: status and counters
@@ -21,6 +22,7 @@ mod incoming;
 mod inspect;
 mod leadership;
 mod lifecycle;
+mod partners;
 mod propose;
 mod reads;
 mod ready;
@@ -52,7 +54,7 @@ use millpond_log::Log;
 use millpond_runtime::{
     FxHashMap, FxHashSet, GroupId, Index, NodeId, Rt, Runtime, SchedulingClass, Term,
 };
-use raft::eraftpb::Entry;
+use raft::eraftpb::{Entry, Message};
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
@@ -86,6 +88,8 @@ struct Inner {
     building: RefCell<FxHashSet<GroupId>>,
     early_votes: RefCell<EarlyVotes>,
     peers: RefCell<Peers>,
+    /// The requests of followers for a read index that wait for the next batch of their group.
+    batched_reads: RefCell<FxHashMap<GroupId, Vec<Message>>>,
     queues: SendQueues,
     syncs: SyncQueue,
     unannounced: UnannouncedCommits,
@@ -121,6 +125,7 @@ impl Driver {
             building: RefCell::default(),
             early_votes: RefCell::default(),
             peers: RefCell::new(Peers::new(config.election_ticks as u64)),
+            batched_reads: RefCell::default(),
             queues: SendQueues::new(config.queue_bytes_max),
             syncs: SyncQueue::default(),
             unannounced: UnannouncedCommits::default(),
@@ -235,7 +240,7 @@ impl Driver {
             self.0.rt.sleep(self.0.config.tick).await;
             ticks += 1;
             if ticks.is_multiple_of(self.0.config.heartbeat_ticks) {
-                self.0.queues.request_heartbeats();
+                self.send_heartbeats(ticks / self.0.config.heartbeat_ticks);
             }
             self.check_peers();
             self.handle_corruption();

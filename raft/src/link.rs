@@ -1,8 +1,8 @@
 //! Connections between nodes.
 //!
-//! Each node dials every other node and sends only on its outgoing connections, so messages stay
-//! ordered within a connection. The accepting side sends only the handshake response. Heartbeats
-//! and votes may overtake a large frame, which is sent in pieces.
+//! A node dials each node for which it has a frame, and sends only on its outgoing connections, so
+//! messages stay ordered within a connection. The accepting side sends only the handshake response.
+//! Heartbeats and votes may overtake a large frame, which is sent in pieces.
 
 use crate::{
     driver::Driver,

@@ -10,16 +10,21 @@ use std::{
 };
 use tokio::sync::Notify;
 
+/// The heartbeats that a node gets after its last message, or after it was last named a partner.
+pub(crate) const LINGER_HEARTBEATS: u8 = 20;
+
 /// The send queues of a driver, one per node.
 pub(crate) struct SendQueues {
     bytes_max: usize,
+    /// Whether all nodes get heartbeats.
+    is_mesh: Cell<bool>,
     by_node: RefCell<BTreeMap<NodeId, Rc<Queue>>>,
 }
 
 impl SendQueues {
     /// Creates an empty set. Each queue drops messages beyond `bytes_max`.
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, by_node: RefCell::default() }
+        Self { bytes_max, is_mesh: Cell::new(true), by_node: RefCell::default() }
     }
 
     /// Whether no node has a queue.
@@ -38,9 +43,23 @@ impl SendQueues {
         Rc::clone(self.by_node.borrow_mut().entry(node).or_insert_with(new))
     }
 
-    /// Requests that a frame is sent to every node soon.
+    pub(crate) fn is_mesh(&self) -> bool {
+        self.is_mesh.get()
+    }
+
+    pub(crate) fn set_mesh(&self, is_mesh: bool) {
+        self.is_mesh.set(is_mesh);
+    }
+
+    /// Requests that a frame is sent soon to each node that gets heartbeats.
     pub(crate) fn request_heartbeats(&self) {
-        self.by_node.borrow().values().for_each(|queue| queue.request_heartbeat());
+        for queue in self.by_node.borrow().values() {
+            let left = queue.heartbeats_left.get();
+            queue.heartbeats_left.set(left.saturating_sub(1));
+            if left > 0 || self.is_mesh() {
+                queue.request_heartbeat();
+            }
+        }
     }
 
     /// Wakes the consumers of all queues.
@@ -55,6 +74,8 @@ pub(crate) struct Queue {
     waiting: RefCell<(VecDeque<Envelope>, usize)>,
     /// Whether a frame must be sent even without messages.
     heartbeat_due: Cell<bool>,
+    /// The heartbeats that the node still gets if the cluster is no mesh.
+    heartbeats_left: Cell<u8>,
     /// Whether the link to the node is connected.
     connected: Cell<bool>,
     pushed: Notify,
@@ -66,13 +87,20 @@ impl Queue {
             bytes_max,
             waiting: RefCell::default(),
             heartbeat_due: Cell::new(false),
+            heartbeats_left: Cell::new(0),
             connected: Cell::new(false),
             pushed: Notify::new(),
         }
     }
 
+    /// Keeps the heartbeats to the node going for a while.
+    pub(crate) fn keep_linked(&self) {
+        self.heartbeats_left.set(LINGER_HEARTBEATS);
+    }
+
     /// Enqueues a message, or drops it if the queue is full.
     pub(crate) fn push(&self, envelope: Envelope) {
+        self.keep_linked();
         let (waiting, bytes) = &mut *self.waiting.borrow_mut();
         let len = envelope.frame_bytes();
         if *bytes > 0 && *bytes + len > self.bytes_max {

@@ -104,6 +104,12 @@ impl Driver {
         if message.get_msg_type() == MessageType::MsgSnapshot {
             return self.on_snapshot_offer(replica, from, message);
         }
+        if message.get_msg_type() == MessageType::MsgReadIndex
+            && replica.is_leader()
+            && replica.members().nodes.len() > self.0.config.mesh_nodes_max
+        {
+            return self.batch_read(replica.group(), message);
+        }
         // A message that Raft rejects has no effect.
         let _ = replica.with_raft(|raw| raw.step(message));
     }

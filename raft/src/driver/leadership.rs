@@ -99,7 +99,9 @@ impl Driver {
     pub(super) fn check_peers(&self) {
         let silent = self.0.peers.borrow_mut().tick();
         for node in silent {
-            tracing::warn!(node = node.0, "peer node is not responding");
+            if self.partners().is_none_or(|partners| partners.contains(&node)) {
+                tracing::warn!(node = node.0, "peer node is not responding");
+            }
             self.wake_followers_of(node);
         }
     }

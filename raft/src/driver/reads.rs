@@ -2,7 +2,14 @@
 
 use super::Driver;
 use crate::replica::ReadError;
-use millpond_runtime::{GroupId, Index, Rt};
+use millpond_runtime::{GroupId, Index, Rt, SchedulingClass};
+use raft::eraftpb::{Message, MessageType};
+use std::time::Duration;
+
+/// How long the leader of a large group collects the reads of its followers.
+const BATCH_DELAY: Duration = Duration::from_millis(5);
+/// The most reads in a batch. Further ones are dropped, and time out.
+const BATCHED_MAX: usize = 1 << 14;
 
 impl Driver {
     /// Waits until this replica has applied everything acknowledged before the call, and returns
@@ -14,6 +21,38 @@ impl Driver {
         }
         let waiting = self.with(group, |replica| replica.read_index(&self.0.rt));
         waiting.unwrap_or(Err(ReadError::Unknown(group)))?.await.unwrap_or(Err(ReadError::Again))
+    }
+
+    /// Responds to a follower's request for a read index together with those that follow shortly.
+    /// One read of the leader, which begins after all have arrived, confirms them.
+    pub(super) fn batch_read(&self, group: GroupId, request: Message) {
+        let mut batches = self.0.batched_reads.borrow_mut();
+        let batch = batches.entry(group).or_default();
+        if batch.len() < BATCHED_MAX {
+            batch.push(request);
+        }
+        if batch.len() > 1 {
+            return;
+        }
+        let this = self.clone();
+        self.0.rt.spawn("raft batched reads", SchedulingClass::Serve, async move {
+            this.0.rt.sleep(BATCH_DELAY).await;
+            let requests = this.0.batched_reads.borrow_mut().remove(&group).unwrap_or_default();
+            let Ok(Index(index)) = this.read_index(group).await else { return };
+            this.with(group, |replica| {
+                let (from, term) = (replica.members().me, replica.term().0);
+                let respond = |Message { from: to, entries, .. }| {
+                    let mut response = Message { from, to, term, index, entries, ..<_>::default() };
+                    response.set_msg_type(MessageType::MsgReadIndexResp);
+                    response
+                };
+                // A follower commits the index if its entry has the term of the response. So that
+                // must be the term in which this replica has committed it.
+                if replica.is_leader() && replica.raft().raft_log.match_term(index, term) {
+                    this.post(replica, requests.into_iter().map(respond).collect());
+                }
+            });
+        });
     }
 
     /// Waits until the committed entry at `index` is applied locally.

@@ -7,7 +7,7 @@
 use super::Replica;
 use crate::{config::RaftConfig, peers::Peers};
 use millpond_runtime::{GroupId, Index, Nanos, Rt, Runtime};
-use raft::ReadState;
+use raft::{ReadState, eraftpb::MessageType};
 use tokio::sync::oneshot;
 
 /// Maximum number of pending reads per group; further reads fail with a retryable error.
@@ -101,7 +101,16 @@ impl Replica {
             return Err(ReadError::Again);
         }
         let (number, receiver) = self.reads.register(rt, None)?;
-        self.with_raft(|raw| raw.read_index(number.to_le_bytes().to_vec()));
+        self.with_raft(|raw| {
+            raw.read_index(number.to_le_bytes().to_vec());
+            // The response of a learner confirms nothing.
+            let mut messages = std::mem::take(&mut raw.raft.msgs);
+            let learners = raw.raft.prs().conf().learners();
+            messages.retain(|it| {
+                it.get_msg_type() != MessageType::MsgHeartbeat || !learners.contains(&it.to)
+            });
+            raw.raft.msgs = messages;
+        });
         Ok(receiver)
     }
 
