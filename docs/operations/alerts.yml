@@ -302,3 +302,11 @@ groups:
         annotations:
           summary: "Splits or merges in {{ $labels.job }} keep failing"
           description: "Nothing is lost. See `millpond cluster balance plan` and `millpond collection shards`."
+      - alert: MillpondNodesMissing
+        expr: max by (job) (millpond_nodes_wanted) > max by (job) (millpond_nodes)
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has fewer nodes than it wants"
+          description: "Its load or its disks need more. See `millpond cluster scale status`."

@@ -21,6 +21,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
         &["millpond-runtime"],
     ),
     ("millpond-wire", &[], &[]),
+    ("millpond-capacity", &[], &[]),
     ("millpond-client", &["millpond-batch", "millpond-wire"], &[]),
     ("millpond-kafka", &["millpond-wire"], &[]),
     (
@@ -180,6 +181,7 @@ const CRATES: &[(&str, &[&str], &[&str])] = &[
         &[
             "millpond-batch",
             "millpond-bson",
+            "millpond-capacity",
             "millpond-metadata",
             "millpond-node",
             "millpond-partition",

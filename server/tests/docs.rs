@@ -112,6 +112,7 @@ fn rendered() -> (BTreeSet<String>, BTreeSet<String>) {
     let peers = vec![PeerRegionSnapshot::default()];
     core.region = Some(RegionSnapshot { peers, ..RegionSnapshot::default() });
     (core.backup, core.restored_paused) = (Some(<_>::default()), 1);
+    core.documents.nodes_wanted = Some([3, 3]);
     let text = millpond::prometheus::render("1", true, vec![core]);
     let lines = || text.lines().filter(|line| !line.starts_with('#'));
     let names =

@@ -91,6 +91,14 @@ fn commands_of_the_readme_work_in_order() {
 }
 
 #[test]
+fn guide_to_sizing_names_the_limit_and_the_wanted_nodes() {
+    let programs = [Path::new(MILLPOND).parent().expect("a file").to_owned()];
+    let outputs =
+        ["the first limit is cpu: likely", "1 may be down; 21.0 days", "has 1 node(s) and wants"];
+    run_page("docs/size-a-cluster.md", &programs, &outputs);
+}
+
+#[test]
 fn guide_to_the_loss_of_a_region_ends_with_all_transfers() {
     let programs = [Path::new(MILLPOND).parent().expect("a file").to_owned(), tool("python/bin")];
     run_page("docs/lose-a-region.md", &programs, &["bob has 110\n", "110 events\n"]);

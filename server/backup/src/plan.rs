@@ -319,7 +319,9 @@ impl Planner<'_> {
                 && catalog.hold_of(topic) != Hold::Locked
         };
         let Some(name) = &self.request.name else {
-            return catalog.topics().filter(is_restorable).cloned().collect();
+            // Each cluster has its own history of load.
+            let is_data = |it: &&Topic| !it.is_system();
+            return catalog.topics().filter(is_restorable).filter(is_data).cloned().collect();
         };
         let collection = Namespace::parse(name).ok().and_then(|it| catalog.collection(&it));
         if let Some(one) = collection.or(catalog.topic(name)).filter(is_restorable) {

@@ -119,7 +119,7 @@ pub(crate) async fn confirm(core: &Core, time_ms: i64, silent: &[NodeId]) -> Rep
         let replicas = catalog.partition_of(group);
         let replicas =
             replicas.and_then(|(topic, n)| topic.partitions[n as usize].replicas.as_ref());
-        let mut all = replicas.into_iter().flat_map(|it| it.now.iter().chain(&it.wanted));
+        let mut all = replicas.into_iter().flat_map(|it| it.now.iter().chain(it.wanted.iter()));
         all.any(|replica| silent.contains(&NodeId(replica.node)))
     };
     let all = partitions(core);

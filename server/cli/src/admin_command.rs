@@ -36,6 +36,20 @@ pub(crate) async fn run(
     }
 }
 
+/// Runs a command once, without its fields that are null. Returns the reply without those that
+/// every reply has.
+pub(crate) async fn plain(client: &Client, command: Document) -> Result<Document> {
+    let command = Document::from_iter(command.into_iter().filter(|(_, it)| it.as_null().is_none()));
+    let reply = crate::shards::command(client, command).await?;
+    let is_common = |name: &str| ["$clusterTime", "operationTime", "ok"].contains(&name);
+    Ok(reply.into_iter().filter(|(name, _)| !is_common(name)).collect())
+}
+
+/// Returns a span as a field of a command.
+pub(crate) fn millis(span: Duration) -> i64 {
+    i64::try_from(span.as_millis()).unwrap_or(i64::MAX)
+}
+
 /// Converts the reply of a command that reports a status.
 pub(crate) fn parse<T: DeserializeOwned>(reply: &Document) -> Result<T> {
     serde_json::from_str(&to_json(reply)).map_err(|error| {

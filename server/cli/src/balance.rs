@@ -1,6 +1,7 @@
 //! `millpond cluster balance`: what the balancer does, and its settings.
 
 use crate::{
+    admin_command,
     documents::metadata::to_json,
     fail::Result,
     out::Out,
@@ -60,17 +61,12 @@ impl Balance {
                 "splits": set.splits,
                 "busyPercent": set.busy,
                 "splitBytes": bytes(set.split_size),
-                "repairAfterMs": set.repair_after.map(|it| i64::try_from(it.as_millis()).unwrap_or(i64::MAX)),
+                "repairAfterMs": set.repair_after.map(|it| admin_command::millis(*it)),
                 "copyBytesPerSecond": bytes(set.copy_rate),
             },
         };
-        let command =
-            Document::from_iter(command.into_iter().filter(|(_, it)| it.as_null().is_none()));
-        let mut status = crate::shards::command(client, command).await?;
+        let status = admin_command::plain(client, command).await?;
         if out.json {
-            status.remove("$clusterTime");
-            status.remove("operationTime");
-            status.remove("ok");
             return out.line(to_json(&status));
         }
         out.line(summary(&status))?;

@@ -6,7 +6,10 @@ use crate::{
     global::Global,
     health::{self, Health},
     out::Out,
+    problem,
     remote::Remote,
+    rolling::Pace,
+    scale::Scale,
     upgrade::{self, Upgrade},
 };
 use clap::{Args, Subcommand};
@@ -21,6 +24,9 @@ pub(crate) enum Cluster {
     #[command(subcommand)]
     Balance(Balance),
     Rebalance(Rebalance),
+    #[command(subcommand)]
+    Scale(Scale),
+    Restart(Restart),
     #[command(subcommand)]
     Upgrade(Upgrade),
 }
@@ -37,6 +43,22 @@ pub(crate) struct Rebalance {
     dry_run: bool,
 }
 
+/// Restart one node after the other, for an upgrade; stops at the first failure
+#[derive(Args)]
+#[command(after_help = "\
+Each node is drained, and the command runs once the node can stop. The next node
+follows when the cluster is healthy again. The command runs in sh, and gets
+$NODE_ID, $NODE_HOST and $NODE_PORT.
+
+Example:
+  millpond cluster restart --release 0.2.0 'ssh $NODE_HOST ./upgrade.sh'")]
+pub(crate) struct Restart {
+    /// Command that restarts a node
+    command: String,
+    #[command(flatten)]
+    pace: Pace,
+}
+
 impl Cluster {
     pub(crate) async fn run(self, global: &Global, out: &mut Out) -> Result {
         match self {
@@ -46,6 +68,11 @@ impl Cluster {
             Self::Health(args) => args.run(global, out).await,
             Self::Balance(command) => {
                 command.run(&Remote::connect(global).await?.client, out).await
+            }
+            Self::Scale(command) => command.run(&Remote::connect(global).await?, out).await,
+            Self::Restart(Restart { command, pace }) => {
+                pace.restart_all(&Remote::connect(global).await?, (&command, &[]), out).await?;
+                out.either(&json!({"restarted": true}), "all nodes are restarted, and healthy")
             }
             Self::Upgrade(command) => command.run(global, out).await,
             Self::Rebalance(args) => rebalance(
@@ -58,7 +85,7 @@ impl Cluster {
 }
 
 fn status(cluster: &DescribeClusterReply, out: &mut Out) -> Result {
-    let problems = health::describe(&health::problems(cluster), cluster, "");
+    let problems = problem::sentences(cluster);
     if out.json {
         return out.value(&health::to_json(cluster, &problems));
     }

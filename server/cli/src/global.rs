@@ -90,6 +90,13 @@ impl Global {
         self.output_format.clone().unwrap_or(default)
     }
 
+    /// Returns the same options for other servers.
+    pub(crate) fn at(&self, servers: Vec<String>) -> Self {
+        let mut other = self.clone();
+        other.server = servers;
+        other
+    }
+
     /// Checks the options that need another one. Clap cannot, since a profile may supply it.
     pub(crate) fn check(&self) -> Result {
         let (given, needed) = if self.tls_identity.is_some() && self.tls_ca.is_none() {

@@ -31,6 +31,7 @@ mod backup;
 mod balance;
 mod bench;
 mod can_stop;
+mod capacity;
 mod certificate;
 mod changes;
 mod cluster;
@@ -47,6 +48,7 @@ mod global;
 mod group;
 mod health;
 mod history;
+mod hook;
 mod import;
 mod input;
 mod migrate;
@@ -54,6 +56,7 @@ mod node;
 pub mod out;
 mod output;
 mod password;
+mod problem;
 mod produce;
 mod profile;
 mod program;
@@ -65,6 +68,8 @@ mod region;
 mod remote;
 mod replay;
 mod reset;
+mod rolling;
+mod scale;
 mod shards;
 mod shell;
 mod show;
@@ -140,6 +145,7 @@ enum Command {
     Cluster(cluster::Cluster),
     #[command(subcommand)]
     Region(region::Region),
+    Capacity(capacity::Capacity),
     Top(top::Top),
     SlowQueries(slow_queries::SlowQueries),
     #[command(subcommand)]
@@ -219,6 +225,7 @@ fn run(program: &dyn Program, cli: Cli, matches: &ArgMatches) -> Result {
         Command::User(args) => block_on(args.run(&global, &mut out))?,
         Command::Cluster(args) => block_on(args.run(&global, &mut out))?,
         Command::Region(args) => block_on(args.run(&global, &mut out))?,
+        Command::Capacity(args) => block_on(args.run(&global, &mut out))?,
         Command::Top(args) => block_on(args.run(&global, &mut out))?,
         Command::SlowQueries(args) => block_on(args.run(&global, &mut out))?,
         Command::Node(args) => block_on(args.run(&global, &mut out))?,

@@ -79,10 +79,7 @@ impl Node {
         match self {
             Self::Recover => unreachable!("the program runs this command"),
             Self::Drain(args) => {
-                remote.alter_node(args.node, NodeChange::Drain).await?;
-                let left = |node: &NodeHealth| if node.up { node.leads_with_others } else { 0 };
-                until_none(&remote, args.node, args.wait, out, left, "groups that it leads")
-                    .await?;
+                drain(&remote, args.node, args.wait, out).await?;
                 out.either(
                     &json!({ "node": args.node, "state": "drained" }),
                     format!(
@@ -104,9 +101,7 @@ impl Node {
                     remote.alter_node(*node, NodeChange::Leave).await?;
                 }
                 for node in args.nodes {
-                    until_none(&remote, node, args.wait, out, |node| node.replicas, "replicas")
-                        .await?;
-                    remote.alter_node(node, NodeChange::Remove).await?;
+                    remove(&remote, node, args.wait, out).await?;
                     let text = format!(
                         "node {node} was removed from the cluster: stop it; its data directory \
                          is no longer needed"
@@ -117,6 +112,19 @@ impl Node {
             }
         }
     }
+}
+
+/// Makes a node give away all that it leads.
+pub(crate) async fn drain(remote: &Remote, id: u64, wait: Duration, out: &Out) -> Result {
+    remote.alter_node(id, NodeChange::Drain).await?;
+    let left = |node: &NodeHealth| if node.up { node.leads_with_others } else { 0 };
+    until_none(remote, id, wait, out, left, "groups that it leads").await
+}
+
+/// Removes a node that is leaving, once it has no replicas.
+pub(crate) async fn remove(remote: &Remote, id: u64, wait: Duration, out: &Out) -> Result {
+    until_none(remote, id, wait, out, |node| node.replicas, "replicas").await?;
+    remote.alter_node(id, NodeChange::Remove).await.map(drop)
 }
 
 /// Waits until the count that `left` returns for a node reaches zero.

@@ -6,6 +6,7 @@ import { current, link } from "./lib/route.js";
 import { Button, Confirmation, Failure, Field, Title, submitted } from "./lib/ui.js";
 import { Backups } from "./pages/backups.js";
 import { Balancer } from "./pages/balancer.js";
+import { Capacity } from "./pages/capacity.js";
 import { Cluster } from "./pages/cluster.js";
 import { Collections } from "./pages/collections.js";
 import { Groups } from "./pages/groups.js";
@@ -30,6 +31,7 @@ const PAGES = [
   ["cluster", "Cluster", Cluster],
   ["regions", "Regions", Regions],
   ["balancer", "Balancer", Balancer],
+  ["capacity", "Capacity", Capacity],
   ["backups", "Backups", Backups],
   ["migrations", "Migrations", Migrations],
   ["users", "Users", Users],

@@ -18,7 +18,7 @@ const ASSETS: &[(&str, &str)] = assets! {
     "lib/route.js" "lib/ui.js"
     "pages/backups.js" "pages/balancer.js" "pages/cluster.js" "pages/collections.js"
     "pages/documents.js" "pages/explain.js" "pages/migrations.js" "pages/shards.js"
-    "pages/conflicts.js" "pages/regions.js"
+    "pages/capacity.js" "pages/conflicts.js" "pages/regions.js"
     "pages/groups.js" "pages/indexes.js" "pages/overview.js" "pages/projections.js"
     "pages/records.js" "pages/slow.js" "pages/topics.js" "pages/transactions.js" "pages/users.js"
 };

@@ -12,6 +12,7 @@
 //!
 //! - operators: [`admin`] executes their requests, with a [`border`] for a split
 //! - the [`balancer`] makes such requests by itself, and [`forced`] does for tests
+//! - [`scaling`] keeps the history of the balancer's loads, and decides how many nodes are wanted
 //! - each core looks after the shards that it leads, in [`duties`]:
 //!   - [`handover`] carries out a plan, and [`copy`] fills its targets
 //!   - [`sequencer`] orders the changes of a partition
@@ -25,10 +26,13 @@ mod duties;
 mod forced;
 mod handover;
 mod retire;
+mod scaling;
 mod sequencer;
 
 pub use admin::{Elastic, Selector};
 pub use balancer::{Balancer, Settings, ZoneMember, respond};
+
+pub use scaling::{Question, ScalingSettings, WhatIf};
 
 use millpond_node::Core;
 use millpond_runtime::{Nanos, Runtime};

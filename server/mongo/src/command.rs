@@ -20,6 +20,7 @@ pub mod plan_cache;
 pub mod projection;
 pub mod read;
 pub mod region;
+pub mod scaling;
 pub mod search_index;
 pub mod session;
 pub mod sharding;

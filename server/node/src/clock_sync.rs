@@ -1,9 +1,9 @@
 //! Cluster time, so that time-based deletion does not depend on the clock of a single node.
 //!
-//! Every [`COMPARE_INTERVAL`] a node takes the median of all nodes' wall clocks, including its own.
-//! Between comparisons, and while no majority responds, cluster time advances with the monotonic
-//! clock, so wall clock jumps have no effect. Retention and compaction use cluster time and wait
-//! after startup until it is known.
+//! Every [`COMPARE_INTERVAL`] a node takes the median of its wall clock and those of the catalog's
+//! voters. Between comparisons, and while no majority responds, cluster time advances with the
+//! monotonic clock, so wall clock jumps have no effect. Retention and compaction use cluster time
+//! and wait after startup until it is known.
 //!
 //! A single node has only its own clock. A forward jump is ignored for [`JUMP_GRACE`], so that an
 //! operator can correct the clock before data is deleted. After a restart, a jump looks like a long
@@ -114,7 +114,7 @@ pub fn start(core: &Rc<Core>, trusted_ms: i64) {
 }
 
 async fn compare_once(core: &Rc<Core>, adopt_at: &mut Option<Nanos>, is_doubted: bool) {
-    let others = core.peers.ids();
+    let others = core.peers.voters();
     let now_ms = if others.is_empty() {
         single_node_time(core.rt.wall_ms(), core.clock.cluster_ms(), core.rt.mono(), adopt_at)
     } else {

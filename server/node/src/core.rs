@@ -325,7 +325,7 @@ impl Core {
         let catalog = self.catalog.borrow();
         let (topic, number) = catalog.partition_of(group)?;
         let partition = &topic.partitions[number as usize];
-        let replicas = partition.replicas.as_deref()?.clone();
+        let replicas = partition.replicas.as_ref()?.clone();
         Some((self.log_dirs.driver(partition.log_dir)?.clone(), replicas))
     }
 

@@ -186,10 +186,10 @@ impl Core {
             .collect();
         let requested: Vec<(&str, u32)> =
             named.iter().map(|(topic, partition)| (topic.as_str(), *partition)).collect();
-        let bounds = self.bounds_of(&requested).await;
+        let bounds = self.bounds_anywhere(&requested).await;
         for (at, bounds) in reply.offsets.iter_mut().filter(|at| at.position.is_some()).zip(bounds)
         {
-            if let Ok(Bounds { start, end, .. }) = bounds {
+            if let Some(Bounds { start, end, .. }) = bounds {
                 (at.start_offset, at.end_offset) = (start, end);
                 let millpond_wire::messages::Position { topic, partition, .. } =
                     &at.position.clone().unwrap_or_default();

@@ -10,6 +10,7 @@ use crate::{
 use millpond_metadata::catalog::{META, META_GROUP, Partition};
 use millpond_partition::LAG_ENTRIES_MAX;
 use millpond_raft::{Driver, RaftId};
+use millpond_router::concurrent::try_join_all;
 use millpond_runtime::{GroupId, NodeId, rt::timeout};
 use millpond_wire::messages::{
     Damage, DescribeClusterReply, Failure, Kind, Leads, NodeHealth, NodeInfo, NodeReport,
@@ -119,7 +120,7 @@ impl Core {
             return Some(ReplicaHealth { under_replicated: true, lag_entries: 0 });
         };
         let mut copies = ReplicaHealth::default();
-        for replica in &replicas.wanted {
+        for replica in replicas.wanted.iter() {
             let lag = last.saturating_sub(matched(replica.id).unwrap_or(0));
             let there =
                 replica.node == self.identity.node_id || driver.is_peer_alive(NodeId(replica.node));
@@ -196,15 +197,17 @@ impl Core {
         let relayed = self.leads_of_unreachable(&nodes, &reports).await;
         let is_up = |id: &u64| reports.contains_key(id) || relayed.contains_key(id);
         let catalog = self.catalog.borrow();
+        let mut hosted = BTreeMap::<u64, u64>::new();
+        for partition in catalog.topics().filter(|t| t.name != META).flat_map(|t| &t.partitions) {
+            let (now, wanted) = (partition.nodes(), partition.target_nodes());
+            BTreeSet::from_iter(now.into_iter().chain(wanted))
+                .into_iter()
+                .for_each(|node| *hosted.entry(node).or_default() += 1);
+        }
         let health = |(id, node): &(u64, _)| NodeHealth {
             node: Some(Clone::clone(node)),
             up: is_up(id),
-            replicas: catalog
-                .topics()
-                .filter(|t| t.name != META)
-                .flat_map(|t| &t.partitions)
-                .filter(|p| p.hosting_on(*id) != millpond_metadata::catalog::Hosting::Elsewhere)
-                .count() as u64,
+            replicas: hosted.get(id).copied().unwrap_or(0),
             leads: reports
                 .get(id)
                 .map(|report| &report.leads)
@@ -277,17 +280,17 @@ pub(crate) async fn collect_reports(
     request: NodeReport,
 ) -> Result<BTreeMap<u64, NodeReportReply>, Failure> {
     let nodes = Vec::from_iter(core.catalog.borrow().nodes().map(|(id, _)| id));
-    let mut reports = BTreeMap::new();
-    for id in nodes {
+    let report_of = async |id: u64| {
         let report = if id == core.identity.node_id {
             Some(core.report_node(request).await?)
         } else {
             let call = core.peers.call(NodeId(id), Kind::NodeReport, &request);
             timeout(&core.rt, REPORT_TIMEOUT, call).await.ok().and_then(Result::ok)
         };
-        reports.extend(report.map(|report| (id, report)));
-    }
-    Ok(reports)
+        Ok::<_, Failure>(report.map(|report| (id, report)))
+    };
+    let reports = try_join_all(&core.rt, nodes.into_iter().map(report_of)).await?;
+    Ok(reports.into_iter().flatten().collect())
 }
 
 /// Returns the voters of a group that `driver` leads, and how far each has confirmed its log.

@@ -9,6 +9,7 @@ use crate::core::{
     Core,
     leaders::{LEADER_WAIT_NS, Leader, Refresh},
 };
+use millpond_metadata::catalog::{Hosting, Partition};
 use millpond_runtime::{GroupId, NodeId, Rt, SchedulingClass, Term, rt::timeout};
 use millpond_wire::messages::{Done, Kind, Leads};
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
@@ -42,6 +43,18 @@ impl Core {
         let (topic, number) = catalog.partition_of(group)?;
         self.query_leaders([(group, topic.partitions.get(number as usize)?.nodes())].into());
         self.remote_leader(group)
+    }
+
+    /// Starts to refresh the leaders of those `partitions` that have no replica on this node.
+    /// Whoever acts on the cache must call this, or would turn to a dead leader for ever.
+    pub fn follow_leaders<'a>(
+        self: &Rc<Self>,
+        partitions: impl IntoIterator<Item = &'a Partition>,
+    ) {
+        let is_remote =
+            |it: &&Partition| it.hosting_on(self.identity.node_id) == Hosting::Elsewhere;
+        let remote = partitions.into_iter().filter(is_remote);
+        self.query_leaders(remote.map(|it| (it.group, it.nodes())).collect());
     }
 
     /// Starts to refresh possibly stale leaders, and returns the groups whose leader is unknown.
@@ -124,14 +137,16 @@ impl Core {
         }
     }
 
-    /// Announces the groups that this node now leads to peers that have no replica of them.
+    /// Announces the groups that this node now leads to peers that have no replica of them. In a
+    /// large cluster they query on demand instead.
     fn announce_leadership(self: &Rc<Self>, updates: &[(GroupId, Leader)]) {
         let me = NodeId(self.identity.node_id);
         let led = |(group, leader): &(GroupId, Leader)| {
             leader.filter(|(node, _)| *node == me).map(|(_, term)| (*group, term))
         };
         let mine: Vec<(GroupId, Term)> = updates.iter().filter_map(led).collect();
-        for node in self.peers.ids() {
+        let is_small = self.log_dirs.is_mesh();
+        for node in self.peers.ids().into_iter().filter(|_| is_small) {
             let unknown = |group: GroupId| {
                 let catalog = self.catalog.borrow();
                 let at = catalog

@@ -16,26 +16,29 @@ use millpond_metadata::{
     catalog::Balancing,
     catalog::{
         AccessChange, AccountChange, Arrival, BackupChange, CatalogError, CollectionChange,
-        LogDirId, META_GROUP, Node, NodeState, Plan, Rename, Replica, ShardChange, ShardStep,
-        Topic, regions::Vote,
+        DiskGeneration, LogDirId, META_GROUP, Node, NodeState, Plan, Rename, Replica, ShardChange,
+        ShardStep, Topic, cluster::REPLICATION_DEFAULT, regions::Vote,
     },
 };
 use millpond_partition::{
     CAPACITY_WAIT, Partition,
     failure::{internal, not_owner},
 };
-use millpond_runtime::{CoreId, GroupId, Term, rt::timeout};
+use millpond_runtime::{CoreId, GroupId, Rt, Term, rt::timeout};
 use millpond_shard::CommitTime;
 use millpond_wire::messages::{
     AlterAcls, AlterQuota, AlterTopic, AlterUser, Code, CreateTopic, DeleteTopic, Failure,
     RebalanceReply,
 };
-use std::rc::Rc;
+use std::{collections::BTreeMap, rc::Rc};
 
 // Memory of an idle collection: on every core, and on the core that has its log or its replica.
 const CATALOG_BYTES: usize = 1 << 10;
 const UNREPLICATED_BYTES: usize = 3 << 10;
 const REPLICA_BYTES: usize = 8 << 10;
+// Memory of each further partition of a topic: on the node, and on every core.
+const PLACEMENT_BYTES: usize = 200;
+const ROUTE_BYTES: usize = 32;
 
 /// A change of the catalog.
 #[derive(Clone, Debug)]
@@ -66,6 +69,8 @@ pub enum Change {
     Access(AccessChange),
     /// Register a new node, or update the address of the node with the given id.
     Node(Option<u64>, Node),
+    /// Record later disk generations of running nodes.
+    Generations(BTreeMap<u64, DiskGeneration>),
     /// Register a node as the replacement of a lost one.
     Replace(u64, Node),
     /// Set a node's state.
@@ -267,6 +272,7 @@ impl Core {
                     plan
                 })
             }
+            Change::Generations(all) => Ok(catalog.plan_generations(all)),
             Change::NodeState(id, state) => catalog.plan_node_state(*id, *state),
             Change::NodeGone(id) => catalog.plan_node_removal(*id),
             Change::Moved(moved) => Ok(catalog.plan_moved(moved)),
@@ -302,9 +308,17 @@ impl Core {
     /// Refuses a new collection once the `count` partitions take half of the node's memory. Any
     /// insert can create one, so their number must be bounded by more than the catalog's limit.
     fn check_memory_for_collection(&self, count: usize) -> Result<(), CatalogError> {
-        let log_bytes = if self.peers.is_empty() { UNREPLICATED_BYTES } else { REPLICA_BYTES };
-        let memory = self.config.memory_bytes.max(MEMORY_PER_CORE_MIN * self.cores());
-        let max = memory / 2 / (log_bytes + CATALOG_BYTES * self.cores());
+        let (catalog, cores) = (self.catalog.borrow(), self.cores());
+        let log_bytes = match catalog.nodes().count() {
+            0 | 1 => UNREPLICATED_BYTES,
+            nodes => REPLICA_BYTES * REPLICATION_DEFAULT / nodes.max(REPLICATION_DEFAULT),
+        };
+        let (first_bytes, further_bytes) =
+            (log_bytes + CATALOG_BYTES * cores, log_bytes + PLACEMENT_BYTES + ROUTE_BYTES * cores);
+        let further = count.saturating_sub(catalog.topic_count());
+        let memory = self.config.memory_bytes.max(MEMORY_PER_CORE_MIN * cores) / 2;
+        let max = further.min(memory / further_bytes)
+            + memory.saturating_sub(further * further_bytes) / first_bytes;
         let what = "collections and partitions for this --memory";
         if count < max { Ok(()) } else { Err(CatalogError::Full { what, count, max }) }
     }
@@ -350,7 +364,7 @@ impl Core {
     /// call. Callable from any core.
     pub async fn catch_up(self: &Rc<Self>) -> Result<(), Failure> {
         self.at(CoreId(0), |core| async move {
-            let meta = core.meta()?;
+            let (meta, began) = (core.meta()?, core.rt.mono());
             if meta.is_replica() {
                 let driver = core
                     .log_dirs
@@ -362,7 +376,9 @@ impl Core {
                 driver.read_index(META_GROUP).await.map_err(again)?;
             }
             let end = meta.state()?.high_watermark;
-            Ok(core.meta_log.wait_applied(end, &core.lifecycle).await?)
+            core.meta_log.wait_applied(end, &core.lifecycle).await?;
+            core.shared.note_caught_up(began);
+            Ok(())
         })
         .await?
     }

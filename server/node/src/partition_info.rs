@@ -2,11 +2,20 @@
 
 use crate::core::Core;
 use millpond_log::ProducerView;
-use millpond_metadata::catalog::Replica;
+use millpond_metadata::catalog::{Replica, cluster::REPLICATION_DEFAULT};
 use millpond_partition::{NodeError, Partition};
-use millpond_runtime::{GroupId, NodeId, Offset};
-use millpond_wire::messages::TopicInfo;
-use std::{collections::BTreeMap, rc::Rc};
+use millpond_router::concurrent::try_join_all;
+use millpond_runtime::{GroupId, NodeId, Offset, rt::timeout};
+use millpond_wire::messages::{Kind, Metadata, MetadataReply, TopicInfo};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    rc::Rc,
+    time::Duration,
+};
+
+/// How long another node may take to report the bounds of its partitions.
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Offset range and size of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,6 +47,46 @@ impl Core {
             lookup,
         )
         .await
+    }
+
+    /// Returns the bounds of partitions, and asks the nodes with replicas for those that this node
+    /// lacks. `None` for one of those that is empty, or whose nodes do not respond.
+    pub(crate) async fn bounds_anywhere(
+        self: &Rc<Self>,
+        partitions: &[(&str, u32)],
+    ) -> Vec<Option<Bounds>> {
+        let mut found =
+            Vec::from_iter(self.bounds_of(partitions).await.into_iter().map(Result::ok));
+        for turn in 0..REPLICATION_DEFAULT {
+            let mut by_node = BTreeMap::<u64, BTreeSet<String>>::new();
+            for (&(name, number), _) in partitions.iter().zip(&found).filter(|it| it.1.is_none()) {
+                let catalog = self.catalog.borrow();
+                let place = catalog.topic(name).and_then(|it| it.partitions.get(number as usize));
+                let node = place.and_then(|it| it.nodes().get(turn).copied());
+                if let Some(node) = node.filter(|node| *node != self.identity.node_id) {
+                    by_node.entry(node).or_default().insert(name.into());
+                }
+            }
+            let ask = async |(node, topics): (u64, BTreeSet<String>)| {
+                let request = Metadata { topics: Vec::from_iter(topics), ..Metadata::default() };
+                let call = self.peers.call::<MetadataReply>(NodeId(node), Kind::Metadata, &request);
+                Ok::<_, Infallible>(
+                    timeout(&self.rt, PEER_TIMEOUT, call).await.ok().and_then(Result::ok),
+                )
+            };
+            let Ok(replies) = try_join_all(&self.rt, by_node.into_iter().map(ask)).await;
+            let mut known = BTreeMap::new();
+            for topic in replies.iter().flatten().flat_map(|it| &it.topics) {
+                for it in topic.partitions.iter().filter(|it| it.end_offset > 0) {
+                    let (start, end, bytes) = (it.start_offset, it.end_offset, it.bytes);
+                    known.insert((&*topic.name, it.partition), Bounds { start, end, bytes });
+                }
+            }
+            for (bounds, key) in found.iter_mut().zip(partitions).filter(|it| it.0.is_none()) {
+                *bounds = known.get(key).copied();
+            }
+        }
+        found
     }
 
     /// Fills in the offsets and sizes of the topics' partitions; those whose lookup fails are left
@@ -91,7 +140,7 @@ impl Core {
                 .and_then(|topic| topic.partitions.get(*partition as usize)?.replicas.as_ref());
             let there: Vec<Replica> = replicas
                 .iter()
-                .flat_map(|replicas| &replicas.now)
+                .flat_map(|replicas| replicas.now.iter())
                 .filter(is_in_rack)
                 .copied()
                 .collect();

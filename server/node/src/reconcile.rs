@@ -13,7 +13,9 @@ mod rebuild;
 mod report;
 
 use crate::{Core, core::reconcile_queue::ReconcileQueue, meta::Change};
-use millpond_metadata::catalog::{META_GROUP, NodeState, Partition, Replica, Replicas};
+use millpond_metadata::catalog::{
+    META_GROUP, NodeState, Partition, Replica, Replicas, cluster::META_VOTERS,
+};
 use millpond_raft::{Driver, RaftId, Status, change::Change as MemberChange};
 use millpond_runtime::{CoreId, GroupId, NodeId, Rt, SchedulingClass, rt::to_next};
 use rebuild::rebuild_broken_replicas;
@@ -31,8 +33,6 @@ const HEAL_EVERY: u64 = 10;
 /// Prime, because in a three-node cluster a node leads every third group. With a common factor
 /// those groups would fall on every third tick and exceed the transfer limit.
 const ROUND: u64 = 29;
-/// Maximum voters of the meta group; the other members are learners.
-const META_VOTERS: usize = 5;
 /// Maximum concurrent membership changes per core.
 const CHANGES_MAX: usize = 4;
 /// Interval at which a stopping node checks for remaining leaderships.
@@ -58,6 +58,7 @@ enum Step {
 pub fn start(core: &Rc<Core>) {
     let (rt, core) = (&core.rt, Rc::clone(core));
     rt.spawn("reconcile", SchedulingClass::Serve, async move {
+        let mut whole_at = None;
         for tick in 1_u64.. {
             let is_alone = has_always_been_alone(&core);
             core.rt.sleep(if is_alone { to_next(&core.rt, TICK_ALONE) } else { TICK }).await;
@@ -72,7 +73,7 @@ pub fn start(core: &Rc<Core>) {
                 rebuild_broken_replicas(&core).await;
             }
             if core.id() == CoreId(0) && tick.is_multiple_of(HEAL_EVERY) {
-                heal(&core).await;
+                heal(&core, &mut whole_at).await;
             }
         }
     });
@@ -82,23 +83,25 @@ fn has_always_been_alone(core: &Core) -> bool {
     core.peers.is_empty() && !core.catalog.borrow().was_ever_multi_node()
 }
 
-/// Repairs the target replica assignments if this node leads the meta group.
-async fn heal(core: &Rc<Core>) {
+/// Repairs the target replica assignments if this node leads the meta group. `whole_at` is the
+/// epoch, with the leaving nodes, at which nothing could be repaired: the search takes linear time.
+async fn heal(core: &Rc<Core>, whole_at: &mut Option<(u64, BTreeSet<u64>)>) {
     if core.partition(META_GROUP).is_none_or(|meta| meta.serves().is_err() || !meta.is_replica()) {
         return;
     }
-    let (stable, needed) = {
+    let now = Some((core.catalog.borrow().epoch(), core.catalog.leaving_nodes()));
+    if now == *whole_at {
+        return;
+    }
+    let is_due = {
         let catalog = core.catalog.borrow();
         let all = |p: &Partition| p.replicas.as_ref().is_none_or(|r| r.is_converged());
-        (
-            catalog.has_invalid_targets() || catalog.topics().flat_map(|t| &t.partitions).all(all),
-            catalog.plan_heal().changes(),
-        )
+        (catalog.has_invalid_targets() || catalog.topics().flat_map(|t| &t.partitions).all(all))
+            && catalog.plan_heal().changes()
     };
-    if stable
-        && needed
-        && let Err(failure) = core.change(Change::Heal).await
-    {
+    if !is_due {
+        *whole_at = now;
+    } else if let Err(failure) = core.change(Change::Heal).await {
         tracing::debug!(failure = failure.message, "replicas cannot be placed for the moment");
     }
 }
@@ -166,7 +169,7 @@ async fn reconcile_groups(core: &Rc<Core>, tick: u64) {
             }
             Step::Done if group != META_GROUP && !replicas.is_converged() => {
                 core.reconcile_queue.push(group);
-                moved.push((group, replicas.wanted.clone()));
+                moved.push((group, replicas.wanted.to_vec()));
             }
             Step::Done if transfers < TRANSFERS_MAX && is_due(group, tick) => {
                 transfers +=

@@ -63,7 +63,7 @@ fn scan_chunk(core: &Core, sum: &mut LedSnapshot, from: usize) -> bool {
     true
 }
 
-/// Returns the state of each peer as seen from this core. Only log directories that exist on
+/// Returns the state of each peer that this core watches. Only log directories that exist on
 /// all nodes count.
 #[must_use]
 pub(crate) fn peer_stats(core: &Core) -> Vec<PeerSnapshot> {
@@ -77,6 +77,11 @@ pub(crate) fn peer_stats(core: &Core) -> Vec<PeerSnapshot> {
     if drivers.is_empty() {
         return Vec::new();
     }
+    let partners = Vec::from_iter(drivers.iter().map(|driver| driver.partners()));
+    let watching = |node: NodeId| {
+        let all = drivers.iter().zip(&partners);
+        all.filter(move |(_, it)| it.as_ref().is_none_or(|it| it.contains(&node))).map(|it| it.0)
+    };
     let snapshot_of = |node: NodeId| {
         let rpc_connections = core.peers.connections_to(node) as u64;
         let mut sum = PeerSnapshot {
@@ -85,7 +90,7 @@ pub(crate) fn peer_stats(core: &Core) -> Vec<PeerSnapshot> {
             connections: rpc_connections,
             ..PeerSnapshot::default()
         };
-        for is in drivers.iter().map(|driver| driver.peer(node)) {
+        for is in watching(node).map(|driver| driver.peer(node)) {
             sum.reachable &= is.alive;
             sum.connections += u64::from(is.connected);
             sum.waiting_messages += is.waiting_messages;
@@ -93,5 +98,6 @@ pub(crate) fn peer_stats(core: &Core) -> Vec<PeerSnapshot> {
         }
         sum
     };
-    core.peers.ids().into_iter().take(PEERS_MAX).map(snapshot_of).collect()
+    let watched = core.peers.ids().into_iter().filter(|node| watching(*node).next().is_some());
+    watched.take(PEERS_MAX).map(snapshot_of).collect()
 }

@@ -73,6 +73,10 @@ impl Cluster for Core {
         self.catalog.version()
     }
 
+    fn caught_up_at(&self) -> Option<millpond_runtime::Nanos> {
+        self.shared.caught_up_at()
+    }
+
     fn catch_up(self: Rc<Self>) -> LocalBoxFuture<'static, Result<(), Failure>> {
         Box::pin(async move { Self::catch_up(&self).await })
     }

@@ -132,6 +132,8 @@ pub struct Shared {
     snapshots: Mutex<Vec<CoreSnapshot>>,
     history: Mutex<History>,
     catching_up: AtomicBool,
+    /// When the latest successful catch-up with the catalog began, in monotonic ns; 0 for never.
+    caught_up_at: AtomicU64,
     /// Disk generation counter.
     disk_generation: AtomicU64,
     /// Random id of this process start.
@@ -169,6 +171,7 @@ impl Shared {
             snapshots: Mutex::default(),
             history: Mutex::default(),
             catching_up: AtomicBool::new(false),
+            caught_up_at: AtomicU64::new(0),
             disk_generation: AtomicU64::new(0),
             start: AtomicU64::new(0),
             addresses: Addresses::default(),
@@ -190,6 +193,15 @@ impl Shared {
     #[must_use]
     pub fn foreign_contact(&self) -> Option<ForeignContact> {
         self.foreign_contact.lock().expect("no code panics while it holds this lock").clone()
+    }
+
+    /// Records that all cores have each change of the catalog that was acknowledged before `time`.
+    pub(crate) fn note_caught_up(&self, time: u64) {
+        self.caught_up_at.fetch_max(time, Ordering::Release);
+    }
+
+    pub(crate) fn caught_up_at(&self) -> Option<u64> {
+        Some(self.caught_up_at.load(Ordering::Acquire)).filter(|time| *time > 0)
     }
 
     /// Returns the current lifecycle stage.

@@ -1,6 +1,6 @@
 //! Metrics of shards and their stores.
 
-use super::{Column, Cores, counter, gauge};
+use super::{Column, Cores, core, counter, family, gauge};
 use prometheus_client::{encoding::DescriptorEncoder, metrics::MetricType};
 use std::fmt;
 
@@ -59,6 +59,20 @@ impl Cores {
         }
         for (name, help, of) in GAUGES {
             self.per_core(e, name, help, MetricType::Gauge, *of, gauge)?;
+        }
+        for (at, name, help) in [
+            (0, "nodes", "Nodes that are not leaving; only from the leader of the catalog"),
+            (
+                1,
+                "nodes_wanted",
+                "Nodes that the cluster wants; only from the leader of the catalog",
+            ),
+        ] {
+            let known = self
+                .cores
+                .iter()
+                .filter_map(|c| Some((core(c), u64::from(c.documents.nodes_wanted?[at]))));
+            family(e, name, help, MetricType::Gauge, known, gauge)?;
         }
         Ok(())
     }

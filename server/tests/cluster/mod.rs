@@ -6,7 +6,9 @@ mod upgrade;
 use crate::harness::{
     Cluster, Node,
     cluster::{state_if, wait_fully_replicated, wait_healthy},
-    command::run,
+    command::{MILLPOND, run},
+    program::Program,
+    server,
     wait::{holds, until_async},
 };
 use millpond_client::{
@@ -549,4 +551,18 @@ async fn unclean_recovery_restores_data_from_one_disk() {
     producer.close().await.expect("delivered");
     assert_each_once(numbers(&client, "t").await, 2_200);
     drop(more);
+}
+
+#[test]
+fn replayed_day_grows_the_cluster_before_its_peak_and_shrinks_it_afterwards() {
+    let directory = server::directory();
+    let args = [MILLPOND, directory.path().to_str().unwrap(), &server::ports(40).to_string()];
+    Program::python("cluster", "scaling.py", &args).run();
+}
+
+#[test]
+fn large_cluster_finds_the_leaders_of_other_nodes() {
+    let directory = server::directory();
+    let args = [MILLPOND, directory.path().to_str().unwrap(), &server::ports(40).to_string()];
+    Program::python("cluster", "large.py", &args).run();
 }

@@ -24,6 +24,11 @@ fn acknowledged_writes_survive_the_loss_of_a_region_and_a_switchover() {
     drive("failover.py", 3);
 }
 
+#[test]
+fn upgrade_goes_from_region_to_region_and_stops_at_a_failure() {
+    drive("upgrade.py", 3);
+}
+
 /// It makes 4 failovers, or as many as `FAILOVERS` sets.
 #[test]
 fn failovers_keep_transactions_whole_in_network_namespaces() {

@@ -37,6 +37,7 @@
 //! - [`full_disk`]: disks that fill up
 //! - [`memory`]: queries that need more memory than there is
 //! - [`quiet`]: the cost of queries after time has passed
+//! - [`scale`]: large clusters, and the plan of capacity
 //! - [`regions`]: replication between clusters
 #![expect(clippy::unwrap_used, reason = "a test may fail anywhere")]
 
@@ -60,6 +61,7 @@ mod operators;
 mod quiet;
 mod regions;
 mod rpc;
+mod scale;
 mod schedule;
 mod transactions;
 mod wait;

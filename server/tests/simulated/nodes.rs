@@ -192,6 +192,8 @@ impl Nodes {
             // Simulated clocks drift by up to 5% in either direction.
             raft: RaftConfig {
                 lease_drift_percent: self.schedule.leases.then_some(11),
+                // Every fourth seed runs as a large cluster does.
+                mesh_nodes_max: if self.schedule.seed % 4 == 2 { 0 } else { 16 },
                 ..RaftConfig::default()
             },
             ip: at(node).ip(),

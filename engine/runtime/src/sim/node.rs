@@ -77,6 +77,12 @@ impl SimNode {
         self.world.nodes.borrow().get(&self.id).map_or(0, |node| node.polls)
     }
 
+    /// Its writes to sockets so far. Each is a message, or a frame of several.
+    #[must_use]
+    pub fn sends(&self) -> u64 {
+        self.world.nodes.borrow().get(&self.id).map_or(0, |node| node.sends)
+    }
+
     /// Pauses a core for `d`: time advances, but its tasks are not polled.
     pub fn pause(&self, core: CoreId, d: Duration) {
         self.world.pause_core(self.id, core, self.world.now.get() + super::nanos(d));

@@ -180,6 +180,7 @@ impl ConnRead for SimConnRead {
 impl ConnWrite for SimConnWrite {
     async fn send(&mut self, pieces: &[Bytes]) -> Result<()> {
         let Socket { rt, conn, side, peer, .. } = &*self.0;
+        rt.world.nodes.borrow_mut().entry(rt.node).and_modify(|node| node.sends += 1);
         for piece in pieces {
             let mut left = piece.clone();
             while !left.is_empty() {

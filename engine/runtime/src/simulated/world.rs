@@ -77,6 +77,8 @@ pub(crate) struct Node {
     pub(crate) halted: Option<String>,
     /// Number of polls in this incarnation.
     pub(crate) polls: u64,
+    /// Number of writes to sockets, in all incarnations.
+    pub(crate) sends: u64,
     pub(crate) crash_at_poll: Option<u64>,
     pub(crate) kill_at_poll: Option<u64>,
     pub(crate) disk: Disk,
@@ -429,6 +431,7 @@ impl<N: Network> World<N> {
             state: State::Off,
             halted: None,
             polls: 0,
+            sends: 0,
             crash_at_poll: None,
             kill_at_poll: None,
             disk: Disk::new(),

@@ -4,14 +4,16 @@
 //! - `status`: the reports
 //! - `conflicts`: the writes that have lost
 //! - `transaction`: applies a transaction that a failover has left behind
+//! - `upgrade`: upgrades one region after the other
 //! - `request`: the commands on the server
 
 mod conflicts;
 mod request;
 mod status;
 mod transaction;
+mod upgrade;
 
-pub(crate) use request::{add, stalled};
+pub(crate) use request::{add, connect, stalled};
 
 use crate::{
     documents::metadata,
@@ -50,6 +52,7 @@ pub(crate) enum Region {
         topic: String,
     },
     Switchover(Switchover),
+    Upgrade(upgrade::Upgrade),
     #[command(subcommand)]
     Conflicts(conflicts::Conflicts),
 }
@@ -115,6 +118,9 @@ pub(crate) struct Replicate {
     /// With --conflicts rule: an aggregation expression over $$older and $$newer, as JSON
     #[arg(long, value_name = "JSON", requires = "conflicts", required_if_eq("conflicts", "rule"))]
     rule: Option<String>,
+    /// How long to wait until another region has the history; the copy continues afterwards
+    #[arg(long, default_value = "1h", value_name = "TIME")]
+    wait: humantime::Duration,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -177,6 +183,7 @@ impl Region {
                 let text = format!("{to} is the home of {}", topic.as_deref().unwrap_or("all"));
                 out.either(&json!({"topic": topic, "home": to}), text)
             }
+            Self::Upgrade(args) => args.run(client, global, out).await,
             Self::Conflicts(args) => args.run(&remote, out).await,
         }
     }
@@ -195,6 +202,7 @@ impl Replicate {
         let (topic, mode) = (&self.topic, name_of(&self.mode));
         let command = doc! {"replicateTopic": topic, "mode": &mode, "conflicts": self.policy()?};
         request::run(client, command).await?;
+        status::await_copies(client, *self.wait, out).await?;
         let text = format!("{topic} is replicated in {mode} mode");
         out.either(&json!({"topic": topic, "mode": mode}), text)
     }

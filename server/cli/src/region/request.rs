@@ -1,6 +1,11 @@
 //! Sends the commands on regions. Each can be repeated, so transient failures are retried.
 
-use crate::{admin_command, fail::Result};
+use crate::{
+    admin_command,
+    fail::{Fail, Result},
+    global::Global,
+    remote::Remote,
+};
 use millpond_client::{
     Client,
     bson::{Document, doc},
@@ -103,6 +108,13 @@ pub(crate) async fn stalled(client: &Client) -> Vec<String> {
 
 async fn report_within(client: &Client, within: Duration) -> Result<Report> {
     admin_command::parse(&run_within(client, doc! {"regionStatus": 1}, within).await?)
+}
+
+/// Connects to a region that `client` knows, with the credentials of `global`.
+pub(crate) async fn connect(client: &Client, name: &str, global: &Global) -> Result<Remote> {
+    let region = report(client).await?.regions.into_iter().find(|it| it.name == name);
+    let unknown = || Fail::new(format!("there is no region {name}"), "see `millpond region list`");
+    Remote::connect(&global.at(region.ok_or_else(unknown)?.addresses)).await
 }
 
 /// Makes the cluster at these addresses a region.

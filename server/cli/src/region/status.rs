@@ -54,6 +54,30 @@ impl Status {
     }
 }
 
+/// Waits until each topic of this region's homes could fail over. Until then only this region has
+/// it.
+pub(super) async fn await_copies(client: &Client, wait: Duration, out: &Out) -> Result {
+    let (began, mut has_noted) = (Instant::now(), false);
+    loop {
+        let report = report_of_region(client).await?;
+        let is_alone = |it: &&TopicReport| !it.seeded && report.region.as_ref() == Some(&it.home);
+        let Some(TopicReport { name, .. }) = report.topics.iter().find(is_alone) else {
+            return Ok(());
+        };
+        if began.elapsed() >= wait {
+            return Err(Fail::new(
+                format!(
+                    "no other region has the history of {name} yet, so it would be lost with this one"
+                ),
+                "the copy continues: run the command again to wait for it, or see `millpond region status`",
+            ));
+        } else if began.elapsed() > 8 * POLL_INTERVAL && !std::mem::replace(&mut has_noted, true) {
+            out.note(format!("waiting until another region has the history of {name}"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
 pub(super) async fn list(client: &Client, out: &mut Out) -> Result {
     let report = request::report(client).await?;
     if out.json {
@@ -86,7 +110,7 @@ pub(super) async fn describe(client: &Client, name: &str, out: &mut Out) -> Resu
     print_topics(&report, Some(name), out)
 }
 
-async fn report_of_region(client: &Client) -> Result<Report> {
+pub(super) async fn report_of_region(client: &Client) -> Result<Report> {
     let report = request::report(client).await?;
     if report.region.is_none() {
         return Err(Fail::new("this cluster is not a region", "see `millpond region add --help`"));
@@ -95,7 +119,7 @@ async fn report_of_region(client: &Client) -> Result<Report> {
 }
 
 /// Returns one sentence for each reason why the regions are not healthy.
-fn problems(report: &Report, lag_max: Duration) -> Vec<String> {
+pub(super) fn problems(report: &Report, lag_max: Duration) -> Vec<String> {
     let of_region = |region: &RegionReport| {
         let RegionReport { name, silent_ms, lag_ms, .. } = region;
         if region.lost {

@@ -1,6 +1,6 @@
 //! The data of one frame.
 
-use crate::{fail::Result, health, remote::Remote};
+use crate::{fail::Result, health, problem, remote::Remote};
 use millpond_client::Activity;
 use millpond_wire::messages::{
     DescribeClusterReply, NodeActivity, OpenTransaction, Sample, SlowCommand,
@@ -46,7 +46,7 @@ impl Snapshot {
             Ok(cluster) => cluster,
             Err(fail) => return vec![fail.message.clone()],
         };
-        let mut problems = health::describe(&health::problems(cluster), cluster, "");
+        let mut problems = problem::sentences(cluster);
         match &self.activity {
             Err(fail) => problems.push(fail.message.clone()),
             // Otherwise the problems of the cluster explain the missing nodes.

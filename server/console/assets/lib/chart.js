@@ -1,7 +1,7 @@
 // A line chart over time. The pointer and the arrow keys select a sample, which the legend shows.
 
 import { html, useState } from "./html.js";
-import { localTime } from "./format.js";
+import { localTime, time } from "./format.js";
 import { setParameters } from "./route.js";
 import { Field } from "./ui.js";
 
@@ -71,7 +71,8 @@ export function Chart({
     const step = { ArrowLeft: -1, ArrowRight: 1 }[key];
     if (step) pick(Math.max(0, shown + step));
   }
-  const clock = (ms) => localTime(ms).slice(11, 16);
+  const isLong = seconds > 86400;
+  const clock = (ms) => (isLong ? localTime(ms).slice(0, 10) : localTime(ms).slice(11, 16));
   const summary = `${title}: the highest value is ${format(highest)}. The arrow keys select a time.`;
   const legend = ([label, values], at) =>
     html`<span class="line${at}">${label} <b>${format(values[shown])}</b></span>`;
@@ -79,7 +80,7 @@ export function Chart({
     <figcaption>
       <h3>${title}</h3>
       <div class="legend" aria-live=${picked === undefined ? "off" : "polite"}>
-        ${columns.map(legend)}${picked !== undefined && shown >= 0 && html`<time>at ${localTime(times[shown]).slice(11)}</time>`}
+        ${columns.map(legend)}${picked !== undefined && shown >= 0 && html`<time>at ${time(times[shown]).slice(isLong ? 0 : 11)}</time>`}
       </div>
     </figcaption>
     ${

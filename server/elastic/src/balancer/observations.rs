@@ -1,7 +1,8 @@
 //! What the leader of the catalog remembers of the reports and of its own steps. No I/O.
 
 use super::{
-    report::{Replica, Report, WHOLE},
+    report::{Report, WHOLE},
+    usage::{ROUNDS, Usage, mean},
     view::{CoreLoad, Group, Node, Shard, View},
 };
 use crate::handover::check_options;
@@ -14,15 +15,13 @@ use millpond_shard::CommitTime;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const MINUTE_NS: Nanos = 60_000_000_000;
-/// The rounds over which loads are averaged.
-const ROUNDS: usize = 3;
 /// How long a group stays where it is after a step, and after a handover of it has failed.
 const REST_NS: Nanos = 10 * MINUTE_NS;
 const FAILED_REST_NS: Nanos = 60 * MINUTE_NS;
 /// The length of each of the two periods whose highest loads are kept.
 const DAY_NS: Nanos = 24 * 60 * MINUTE_NS;
 
-/// The last reports of a node, the newest last.
+/// The last reports of a node without their replicas, the newest last.
 #[derive(Default)]
 struct Reports {
     recent: VecDeque<Report>,
@@ -42,6 +41,7 @@ struct Peak {
 #[derive(Default)]
 pub(super) struct Observations {
     nodes: BTreeMap<u64, Reports>,
+    usage: Usage,
     resting_until: BTreeMap<GroupId, Nanos>,
     /// Why the last handover of a shard has failed, and until when that counts.
     failures: BTreeMap<GroupId, (String, Nanos)>,
@@ -50,22 +50,26 @@ pub(super) struct Observations {
     pub(super) wall_ms: i64,
 }
 
-/// The reports on the replicas of one group, each with whether it is from the last round.
-type Replicas<'a> = Vec<(bool, &'a Replica)>;
-
 impl Observations {
-    /// Takes in what a node has responded in a round.
-    pub(super) fn record(&mut self, node: u64, report: Option<Report>, now: Nanos) {
-        let known =
-            self.nodes.entry(node).or_insert_with(|| Reports { heard_at: now, ..<_>::default() });
-        known.is_silent = report.is_none();
-        let Some(report) = report else {
-            known.undisturbed = 0;
-            return;
-        };
-        known.recent.push_back(report);
-        known.recent.drain(..known.recent.len().saturating_sub(ROUNDS));
-        (known.heard_at, known.undisturbed) = (now, known.undisturbed + 1);
+    /// Takes in what the nodes have responded in a round.
+    pub(super) fn record(&mut self, reports: &BTreeMap<u64, Option<Report>>, now: Nanos) {
+        self.usage.advance(reports.values().flatten().flat_map(|it| &it.replicas));
+        for (node, report) in reports {
+            let new = || Reports { heard_at: now, ..<_>::default() };
+            let known = self.nodes.entry(*node).or_insert_with(new);
+            known.is_silent = report.is_none();
+            let Some(report) = report else {
+                known.undisturbed = 0;
+                continue;
+            };
+            known.recent.push_back(Report {
+                cores: report.cores.clone(),
+                replicas: Vec::new(),
+                ..*report
+            });
+            known.recent.drain(..known.recent.len().saturating_sub(ROUNDS));
+            (known.heard_at, known.undisturbed) = (now, known.undisturbed + 1);
+        }
     }
 
     /// Notes that a step has begun which concerns these nodes.
@@ -89,29 +93,15 @@ impl Observations {
         }
     }
 
-    /// Returns the size of a node's replica at its last report.
-    pub(super) fn bytes_on(&self, node: u64, group: GroupId) -> u64 {
-        let last = self.nodes.get(&node).and_then(|it| it.recent.back());
-        last.and_then(|it| it.replicas.iter().find(|it| it.group == group)).map_or(0, |it| it.bytes)
-    }
-
     /// Returns the view after a round.
     pub(super) fn view(&mut self, catalog: &Catalog, log_dirs: u16, now: Nanos) -> View {
         self.nodes.retain(|id, _| catalog.node(*id).is_some() || *id == FOUNDER);
         self.resting_until.retain(|_, until| *until > now);
         self.failures.retain(|_, (_, until)| *until > now);
-        let mut reported = BTreeMap::<GroupId, Replicas<'_>>::new();
-        for Reports { recent, .. } in self.nodes.values() {
-            for (age, report) in recent.iter().rev().enumerate() {
-                report
-                    .replicas
-                    .iter()
-                    .for_each(|it| reported.entry(it.group).or_default().push((age == 0, it)));
-            }
-        }
-        let (mut groups, mut disturbed) = (Vec::new(), BTreeSet::new());
+        let (mut groups, mut disturbed) =
+            (Vec::with_capacity(catalog.partitions()), BTreeSet::new());
         for topic in catalog.topics().filter(|it| it.name != META) {
-            groups.extend(self.groups_of(catalog, topic, &reported));
+            groups.extend(self.groups_of(catalog, topic));
             let filling = topic
                 .shards()
                 .iter()
@@ -143,18 +133,12 @@ impl Observations {
     }
 
     /// Returns the groups of a topic. The shards that serve come first, in the order of their keys.
-    fn groups_of(
-        &self,
-        catalog: &Catalog,
-        topic: &Topic,
-        reported: &BTreeMap<GroupId, Replicas<'_>>,
-    ) -> Vec<Group> {
-        let reports = |place: &Partition| reported.get(&place.group).map_or(&[][..], Vec::as_slice);
+    fn groups_of(&self, catalog: &Catalog, topic: &Topic) -> Vec<Group> {
         let is_busy = topic.shards().is_some_and(|it| it.handover().is_some())
             || catalog.hold_of(topic) == Hold::Locked;
         let group = |place: &Partition| Group {
             is_resting: is_busy || self.resting_until.contains_key(&place.group),
-            ..group_of(place, reports(place))
+            ..group_of(place, &self.usage)
         };
         let Some(collection) = &topic.collection else {
             return topic.partitions.iter().map(group).collect();
@@ -192,7 +176,7 @@ impl Observations {
                     ..<_>::default()
                 }),
                 has_neighbour: serving.get(at + 1).is_some_and(is_neighbour),
-                ..shard_of(reports(place))
+                ..shard_of(place, &self.usage)
             };
             Group { zone, shard: Some(shard.into()), ..group(place) }
         }));
@@ -228,12 +212,7 @@ impl Observations {
 
 impl Reports {
     fn node(&self, now: Nanos) -> Node {
-        let last = self
-            .recent
-            .back()
-            .cloned()
-            .map(|it| Report { replicas: Vec::new(), ..it })
-            .unwrap_or_default();
+        let last = self.recent.back().cloned().unwrap_or_default();
         let core = |at: usize| {
             let loads =
                 self.recent.iter().filter_map(|it| Some(f64::from(*it.cores.get(at)?) / WHOLE));
@@ -254,46 +233,31 @@ impl Reports {
     }
 }
 
-/// Returns the mean of a load over the rounds, for each of so many replicas that lead or follow.
-fn mean(
-    reports: &[(bool, &Replica)],
-    leads: bool,
-    replicas: usize,
-    load: fn(&Replica) -> u32,
-) -> f64 {
-    let sum: f64 =
-        reports.iter().filter(|it| it.1.leads == leads).map(|it| f64::from(load(it.1))).sum();
-    sum / WHOLE / (ROUNDS * replicas.max(1)) as f64
-}
-
-fn group_of(place: &Partition, reports: &[(bool, &Replica)]) -> Group {
-    let (nodes, current) = (place.target_nodes(), place.nodes());
+fn group_of(place: &Partition, usage: &Usage) -> Group {
+    let (nodes, current, usage) =
+        (place.target_nodes(), place.nodes(), usage.of_group(place.group));
     Group {
         id: place.group,
         log_dir: place.log_dir.0,
-        leader_load: mean(reports, true, 1, |it| it.load),
-        follower_load: mean(reports, false, current.len().saturating_sub(1), |it| it.load),
-        bytes: reports.iter().filter(|it| it.0).map(|it| it.1.bytes).max().unwrap_or(0),
+        leader_load: mean(usage.leader),
+        follower_load: mean(usage.followers) / current.len().saturating_sub(1).max(1) as f64,
+        bytes: usage.bytes,
         nodes,
         current,
         ..Group::default()
     }
 }
 
-fn shard_of(reports: &[(bool, &Replica)]) -> Shard {
-    let mut keys = Vec::from_iter(reports.iter().flat_map(|it| it.1.keys.iter().cloned()));
+fn shard_of(place: &Partition, usage: &Usage) -> Shard {
+    let Some(shard) = usage.of_shard(place.group) else { return Shard::default() };
+    let load = mean(usage.of_group(place.group).leader).max(f64::MIN_POSITIVE);
+    let mut keys = shard.keys.concat();
     keys.sort();
-    let load = mean(reports, true, 1, |it| it.load).max(f64::MIN_POSITIVE);
     Shard {
-        document_bytes: reports
-            .iter()
-            .filter(|it| it.0)
-            .map(|it| it.1.document_bytes)
-            .max()
-            .unwrap_or(0),
+        document_bytes: shard.document_bytes,
         keys,
-        scattered: mean(reports, true, 1, |it| it.scattered) / load,
-        sequential: mean(reports, true, 1, |it| it.sequential) / load,
+        scattered: mean(shard.scattered) / load,
+        sequential: mean(shard.sequential) / load,
         ..Shard::default()
     }
 }

@@ -4,7 +4,11 @@
 //! relieve a full disk and fill empty nodes; split large shards; merge cold ones. Each step counts for those after it.
 
 use super::view::{Group, View};
-use millpond_metadata::catalog::NewShard;
+use millpond_metadata::catalog::{
+    NewShard,
+    placement::{distance, stays_close},
+};
+use millpond_runtime::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A core is relieved if it has so much more than the mean load, and only by a step that leaves no
@@ -27,6 +31,10 @@ const COPIES_MAX: u64 = 32;
 /// Shards are merged below these parts of the size and of the load at which they would be split.
 const MERGE_SIZE: u64 = 4;
 const MERGE_LOAD: f64 = 0.2;
+
+/// The decisions of a round, and the busy cores that it looks at. They bound its time.
+const DECISIONS_MAX: usize = 1_000;
+const RELIEVED_MAX: usize = 100;
 
 /// A node, and the number of one of its cores.
 type Core = (u64, usize);
@@ -87,7 +95,9 @@ struct Account {
 struct Planner<'a> {
     view: &'a View,
     may_copy: bool,
-    accounts: BTreeMap<u64, Account>,
+    accounts: FxHashMap<u64, Account>,
+    /// For each node, those with which it may share groups, and itself.
+    close: FxHashMap<u64, Vec<u64>>,
     /// The groups, and the collections, that have a step.
     taken: BTreeSet<usize>,
     changing: BTreeSet<u64>,
@@ -110,7 +120,7 @@ impl<'a> Planner<'a> {
     fn new(view: &'a View) -> Self {
         let new = |free_bytes| Account { free_bytes, ..Account::default() };
         let mut accounts =
-            BTreeMap::from_iter(view.nodes.iter().map(|(id, it)| (*id, new(it.free_bytes))));
+            FxHashMap::from_iter(view.nodes.iter().map(|(id, it)| (*id, new(it.free_bytes))));
         for group in &view.groups {
             for node in &group.nodes {
                 accounts.entry(*node).or_default().weight += weight(group);
@@ -127,7 +137,26 @@ impl<'a> Planner<'a> {
             }
         }
         let (taken, changing, decisions) = Default::default();
-        Self { view, may_copy: true, accounts, taken, changing, decisions }
+        let ids = Vec::from_iter(view.nodes.keys().copied());
+        let close_to =
+            |node| ids.iter().copied().filter(|it| distance(node, *it, ids.len()) == 0).collect();
+        let close = ids.iter().map(|node| (*node, close_to(*node))).collect();
+        Self { view, may_copy: true, accounts, close, taken, changing, decisions }
+    }
+
+    fn is_done(&self) -> bool {
+        self.decisions.len() >= DECISIONS_MAX
+    }
+
+    /// Returns the shards that a step may concern.
+    fn free_shards(&self) -> Vec<(usize, &'a Group)> {
+        self.free_groups().filter(|(_, group)| group.shard.is_some()).collect()
+    }
+
+    /// Whether the nodes of a group get no farther apart with `to` in place of `from`.
+    fn stays_close(&self, group: &Group, from: u64, to: u64) -> bool {
+        let others = group.nodes.iter().copied().filter(move |it| *it != from);
+        stays_close(others, [from, to], self.view.nodes.len())
     }
 
     /// Returns the groups that a step may concern.
@@ -139,6 +168,9 @@ impl<'a> Planner<'a> {
     }
 
     fn decide(&mut self, group: usize, action: Action, reason: String) {
+        if self.is_done() {
+            return;
+        }
         let changed = &self.view.groups[group];
         match &action {
             Action::Reassign(nodes) => {
@@ -192,23 +224,35 @@ impl<'a> Planner<'a> {
     fn repair(&mut self) {
         let view = self.view;
         let silent_ms = |node: &u64| view.nodes.get(node).map_or(0, |it| it.silent_ms);
+        let is_lost = |node: &&u64| silent_ms(node) >= view.settings.repair_after_ms;
+        let all_lost = BTreeSet::from_iter(view.nodes.keys().filter(is_lost));
         for (at, group) in view.groups.iter().enumerate() {
-            let is_lost = |node: &&u64| silent_ms(node) >= view.settings.repair_after_ms;
-            let Some(&lost) = group.nodes.iter().find(is_lost) else { continue };
+            let Some(&lost) = group.nodes.iter().find(|it| all_lost.contains(it)) else { continue };
+            if self.is_done() {
+                return;
+            }
             let why = format!("node {lost} has been silent for {} s", silent_ms(&lost) / 1000);
             let shares_rack = |id: &u64| {
                 let mut others = group.nodes.iter().filter(|it| **it != lost);
                 others.any(|it| view.nodes.get(it).is_some_and(|it| it.rack == view.nodes[id].rack))
             };
-            let suitable = view.nodes.keys().filter(|to| self.suits(group, lost, **to));
-            let best = suitable.min_by_key(|to| {
-                (
-                    !group.is_in_zone(**to),
-                    shares_rack(to),
-                    !self.can_receive(**to),
-                    self.accounts[to].weight,
-                )
-            });
+            let best_of = |nodes: &mut dyn Iterator<Item = &'a u64>| {
+                nodes.filter(|to| self.suits(group, lost, **to)).min_by_key(|to| {
+                    let (in_zone, is_close) =
+                        (group.is_in_zone(**to), self.stays_close(group, lost, **to));
+                    (
+                        !in_zone,
+                        shares_rack(to),
+                        !is_close,
+                        !self.can_receive(**to),
+                        self.accounts[to].weight,
+                    )
+                })
+            };
+            let close =
+                self.close[&lost].iter().filter_map(|it| Some(view.nodes.get_key_value(it)?.0));
+            let best = best_of(&mut close.filter(|_| group.zone.is_none()));
+            let best = best.or_else(|| best_of(&mut view.nodes.keys()));
             let live = group.current.iter().filter(|node| silent_ms(node) == 0).count();
             let obstacle = match best {
                 _ if 2 * live <= group.current.len() => "the other replicas are no majority",
@@ -231,7 +275,7 @@ impl<'a> Planner<'a> {
     /// Splits shards at the borders of zones. Then gives each zone the leaders of its shards, and as
     /// many replicas as it has nodes.
     fn enforce_zones(&mut self) {
-        for (at, group) in Vec::from_iter(self.free_groups()) {
+        for (at, group) in self.free_shards() {
             let Some(shard) = group.shard.as_ref().filter(|_| !self.is_changing(group)) else {
                 continue;
             };
@@ -294,7 +338,15 @@ impl<'a> Planner<'a> {
         let settled = cores.iter().filter(|(core, _)| self.view.nodes[&core.0].is_settled);
         let mut loads = BTreeMap::from_iter(settled.map(|(core, load)| (*core, load.mean)));
         cores.sort_by(|a, b| b.1.mean.total_cmp(&a.1.mean));
-        for (core, load) in cores.into_iter().filter(|(_, load)| load.lowest > threshold) {
+        cores.retain(|(core, load)| load.lowest > threshold && loads.contains_key(core));
+        cores.truncate(RELIEVED_MAX);
+        let mut hosted = FxHashMap::from_iter(cores.iter().map(|(core, _)| (core.0, Vec::new())));
+        for (at, group) in self.free_groups() {
+            for node in &group.nodes {
+                hosted.get_mut(node).into_iter().for_each(|all| all.push(at));
+            }
+        }
+        for (core, load) in cores {
             if !loads.contains_key(&core) {
                 continue;
             }
@@ -302,7 +354,7 @@ impl<'a> Planner<'a> {
                 Relief { core, load: load.mean, mean, loads: &loads },
                 describe(core, load.mean, mean),
             );
-            let (options, refusal) = here.options(self);
+            let (options, refusal) = here.options(self, &hosted[&core.0]);
             match (options.into_iter().min_by(|a, b| a.cost.total_cmp(&b.cost)), refusal) {
                 (Some(Relieving { group, action, to, .. }), _) => {
                     self.decide(group, action, reason);
@@ -323,35 +375,57 @@ impl<'a> Planner<'a> {
         let mean = usable.iter().map(|node| self.accounts[node].weight).sum::<u64>()
             / usable.len().max(1) as u64;
         let spread = SPREAD_BYTES_MIN.max((mean as f64 * SPREAD) as u64);
-        let mut groups = Vec::from_iter(self.free_groups());
-        groups.sort_by_key(|(_, group)| std::cmp::Reverse(group.bytes));
-        for (at, group) in groups {
-            let weight_of = |node: &u64| self.accounts[node].weight;
-            let is_full = |node: &u64| !self.has_room(*node, &Group::default());
-            let sources = group
+        let mut groups = Vec::from_iter(self.free_groups().map(|(at, it)| (it.bytes, at)));
+        groups.sort_unstable_by_key(|(bytes, at)| (std::cmp::Reverse(*bytes), *at));
+        let mut sources = FxHashMap::default();
+        usable.iter().for_each(|node| self.review_source(&mut sources, *node, spread));
+        for (_, at) in groups {
+            if sources.is_empty() || self.is_done() {
+                return;
+            }
+            let (group, weight_of) =
+                (&self.view.groups[at], |node: &u64| self.accounts[node].weight);
+            let hosts = group
                 .nodes
                 .iter()
-                .filter(|it| usable.contains(it) && self.accounts[it].copies[1] < COPIES_MAX);
-            let Some(&from) = sources.max_by_key(|node| (is_full(node), weight_of(node))) else {
-                continue;
-            };
-            let targets =
-                usable.iter().filter(|to| self.can_receive(**to) && self.suits(group, from, **to));
-            let Some(&to) = targets.min_by_key(|node| weight_of(node)) else { continue };
-            let (high, low, moved) = (weight_of(&from), weight_of(&to), weight(group));
+                .filter_map(|node| Some((*sources.get(node)?, weight_of(node), *node)));
+            let Some((is_full, high, from)) = hosts.max_by_key(|it| (it.0, it.1)) else { continue };
+            let (moved, must_move) = (weight(group), is_full && group.bytes >= REPLICA_BYTES);
             // Neither node ends far beyond the mean, so no byte moves twice.
-            let helps = high > low + spread.max(moved)
-                && high >= mean + moved / 2
-                && low + moved / 2 <= mean;
-            let reason = match () {
-                () if is_full(&from) && group.bytes >= REPLICA_BYTES => {
-                    format!("the disk of node {from} is more than 80 % full")
-                }
-                () if helps => format!("node {from} holds more than node {to}"),
-                () => continue,
+            let helps = |low: u64| {
+                high > low + spread.max(moved)
+                    && high >= mean + moved / 2
+                    && low + moved / 2 <= mean
+            };
+            let is_target = |to: &&u64| {
+                (must_move || helps(weight_of(to)))
+                    && self.can_receive(**to)
+                    && self.stays_close(group, from, **to)
+                    && self.suits(group, from, **to)
+            };
+            let targets = self.close[&from].iter().filter(is_target);
+            let Some(&to) = targets.min_by_key(|node| weight_of(node)) else { continue };
+            let reason = match must_move {
+                true => format!("the disk of node {from} is more than 80 % full"),
+                false => format!("node {from} holds more than node {to}"),
             };
             self.decide(at, Action::Reassign(replaced(group, from, to)), reason);
+            for node in self.close[&to].iter().filter(|it| self.view.nodes[it].is_usable()) {
+                self.review_source(&mut sources, *node, spread);
+            }
         }
+    }
+
+    /// Enters whether the disk of a node is full if it may give replicas away: for that reason, or
+    /// because a close node holds `spread` bytes less.
+    fn review_source(&self, sources: &mut FxHashMap<u64, bool>, node: u64, spread: u64) {
+        let (account, is_full) = (&self.accounts[&node], !self.has_room(node, &Group::default()));
+        let takes =
+            |to: &u64| self.accounts[to].weight + spread < account.weight && self.can_receive(*to);
+        match account.copies[1] < COPIES_MAX && (is_full || self.close[&node].iter().any(takes)) {
+            true => sources.insert(node, is_full),
+            false => sources.remove(&node),
+        };
     }
 
     /// Returns why a shard is not split or merged for its load or size.
@@ -376,7 +450,7 @@ impl<'a> Planner<'a> {
 
     fn resize_shards(&mut self) {
         let settings = self.view.settings;
-        let free = BTreeMap::from_iter(self.free_groups());
+        let free = BTreeMap::from_iter(self.free_shards());
         for (&at, &group) in &free {
             let Some(shard) =
                 group.shard.as_ref().filter(|_| settings.splits && !self.is_changing(group))
@@ -440,12 +514,20 @@ struct Relief<'a> {
 
 impl Relief<'_> {
     /// Returns the steps that would help, and why the group with most of the load is not split.
-    fn options(&self, planner: &Planner<'_>) -> (Vec<Relieving>, Option<(usize, String)>) {
+    /// `hosted` are the groups of the node.
+    fn options(
+        &self,
+        planner: &Planner<'_>,
+        hosted: &[usize],
+    ) -> (Vec<Relieving>, Option<(usize, String)>) {
         let (node, mut all, mut refusal) = (self.core.0, Vec::new(), None);
         let is_here = |group: &Group| {
             group.nodes.contains(&node) && planner.core_of(node, group.log_dir) == self.core
         };
-        for (at, group) in planner.free_groups().filter(|(_, group)| is_here(group)) {
+        let free = hosted.iter().filter(|at| !planner.taken.contains(at));
+        for (at, group) in
+            free.map(|at| (*at, &planner.view.groups[*at])).filter(|it| is_here(it.1))
+        {
             let leads = group.nodes[0] == node;
             let own = if leads { group.leader_load } else { group.follower_load };
             let may_hand_over =
@@ -455,7 +537,16 @@ impl Relief<'_> {
             let is_dominant = may_hand_over && 2.0 * own >= self.load;
             refusal =
                 refusal.or(split_obstacle.clone().filter(|_| is_dominant).map(|why| (at, why)));
-            for (&(to, core), &other) in self.loads.iter().filter(|(core, _)| **core != self.core) {
+            if own <= 0.0 {
+                continue;
+            }
+            let close =
+                planner.close[&node].iter().filter(|to| planner.stays_close(group, node, **to));
+            let nodes =
+                BTreeSet::from_iter(close.chain(&group.nodes).chain(group.zone.iter().flatten()));
+            let others =
+                nodes.into_iter().flat_map(|to| self.loads.range((*to, 0)..=(*to, usize::MAX)));
+            for (&(to, core), &other) in others.filter(|(core, _)| **core != self.core) {
                 let mut offer = |action, moved: f64, penalty: f64| {
                     let highest = (self.load - moved).max(other + moved);
                     if highest <= GAIN * self.load {
@@ -501,7 +592,7 @@ impl Relief<'_> {
 }
 
 /// Returns why no split would spread the load of a shard.
-fn futile_split(group: &Group) -> Option<String> {
+pub(super) fn futile_split(group: &Group) -> Option<String> {
     let shard = group.shard.as_ref()?;
     let most_equal = shard.keys.chunk_by(|a, b| a == b).map(<[_]>::len).max().unwrap_or(0);
     let why = if shard.scattered > 0.5 {

@@ -2,12 +2,13 @@
 
 use super::{
     observations::Observations,
-    plan::{Action, Decision, plan},
-    report::{self, Meter, Report},
+    plan::Action,
+    report::{self, Meter},
     settings::Settings,
-    view::{Group, View},
+    survey::{Survey, survey},
+    view::Group,
 };
-use crate::{Elastic, Selector, handover::is_transient};
+use crate::{Elastic, Selector, handover::is_transient, scaling};
 use bytes::Bytes;
 use millpond_metadata::catalog::{META_GROUP, Namespace, ShardChange, ShardStep};
 use millpond_node::{Core, meta::Change};
@@ -26,7 +27,9 @@ use std::{
     time::Duration,
 };
 
-const INTERVAL: Duration = Duration::from_secs(10);
+/// Rounds are ten seconds apart. In tests with a short day, they keep at least this distance.
+const ROUNDS_PER_DAY: u32 = 8_640;
+const INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// How long a node has for its report.
 const REPORT_WAIT: Duration = Duration::from_secs(5);
 /// The rounds for which a new leader only observes.
@@ -37,14 +40,16 @@ const HISTORY_MAX: usize = 100;
 /// A request to another node.
 #[derive(Clone, Debug)]
 pub(super) enum Call {
-    /// Returns its [`Report`].
+    /// Returns its [`report::Report`].
     Report,
     /// For the leader of the catalog: changes these settings, and returns the status as BSON.
     Status(Settings),
+    /// For the same: responds to a question on scaling, as BSON.
+    Scaling(scaling::Question),
 }
 
 proto_enums! {
-    Call { 1 => Report, 2 => Status(1: settings) }
+    Call { 1 => Report, 2 => Status(1: settings), 3 => Scaling(1: question) }
 }
 
 /// A decision in words.
@@ -60,8 +65,11 @@ pub(super) struct Entry {
 /// What the leader of the catalog knows. It is lost with the leadership.
 #[derive(Default)]
 pub(super) struct State {
-    pub(super) observations: Observations,
-    pub(super) view: View,
+    /// Empty while a round has them on the thread pool.
+    observations: Observations,
+    /// The handovers that have failed since the last round, and why.
+    failures: Vec<(GroupId, String)>,
+    pub(super) survey: Survey,
     pub(super) rounds: u64,
     /// The decisions of the last round, also those that it has not acted on.
     pub(super) plan: Vec<Entry>,
@@ -103,13 +111,21 @@ pub(crate) fn start(core: &Rc<Core>, busy: fn(&Runtime) -> Nanos) {
     core.rt.spawn("balance", SchedulingClass::Serve, async move {
         let mut known_term = None;
         loop {
-            rt.sleep(to_next(&rt, INTERVAL)).await;
+            let Some(day_ms) =
+                weak.upgrade().map(|it| it.catalog.borrow().balancing().scaling.day_ms)
+            else {
+                return;
+            };
+            let interval =
+                (Duration::from_millis(day_ms.into()) / ROUNDS_PER_DAY).max(INTERVAL_MIN);
+            rt.sleep(to_next(&rt, interval)).await;
             let Some(core) = weak.upgrade().filter(|it| !it.lifecycle.is_stopping()) else {
                 return;
             };
             let term = core.partition(META_GROUP).and_then(|meta| meta.serves().ok());
             if std::mem::replace(&mut known_term, term) != term {
                 State::of(&core).take();
+                scaling::forget(&core);
             }
             if term.is_some() {
                 Box::pin(round(&core)).await;
@@ -131,11 +147,12 @@ pub(super) fn invalid(why: impl ToString) -> Failure {
     Failure::new(Code::BadRequest, why.to_string(), "upgrade all nodes")
 }
 
-async fn report_of(core: &Rc<Core>, node: NodeId) -> Result<Report, Failure> {
+/// Returns the encoded report of a node.
+async fn report_of(core: &Rc<Core>, node: NodeId) -> Result<Bytes, Failure> {
     if node.0 == core.identity.node_id {
-        return report::of_node(core).await;
+        return Ok(proto::encode(&report::of_node(core).await?));
     }
-    proto::decode(&send(core, node, &Call::Report).await?).map_err(invalid)
+    send(core, node, &Call::Report).await
 }
 
 async fn round(core: &Rc<Core>) {
@@ -150,37 +167,39 @@ async fn round(core: &Rc<Core>) {
     let nodes = core.peers.ids().into_iter().chain([NodeId(core.identity.node_id)]);
     let Ok(reports) = try_join_all(&core.rt, nodes.map(ask)).await;
     let (state, now) = (State::of(core), core.rt.mono());
-    let steps = {
-        let (state, catalog) = (&mut *state.borrow_mut(), core.catalog.borrow());
-        reports.into_iter().for_each(|(node, report)| state.observations.record(node, report, now));
-        state.observations.wall_ms = core.record_ms();
-        state.view =
-            state.observations.view(&catalog, catalog.log_dirs(core.identity.log_dirs), now);
+    let mut observations = std::mem::take(&mut state.borrow_mut().observations);
+    for (group, why) in state.borrow_mut().failures.drain(..) {
+        observations.note_failure(group, why, now);
+    }
+    observations.wall_ms = core.record_ms();
+    // The copy shares the topics.
+    let catalog = core.catalog.borrow().clone();
+    let (log_dirs, is_paused) =
+        (catalog.log_dirs(core.identity.log_dirs), catalog.balancing().is_paused);
+    let job = move || (survey(&mut observations, &catalog, reports, log_dirs, now), observations);
+    let Ok((mut survey, observations)) = core.rt.offload("plan the balance", job).await else {
+        return;
+    };
+    scaling::observe(core, std::mem::take(&mut survey.totals));
+    let decisions = std::mem::take(&mut survey.decisions);
+    let entries = Vec::from_iter(decisions.iter().map(|it| describe(core, it)));
+    {
+        let state = &mut *state.borrow_mut();
+        let first_seen = |(key, [done, _]): (&_, &[u64; 2])| {
+            (*key, state.copies.get(key).copied().unwrap_or((now, *done)))
+        };
+        state.copies = survey.copies.iter().map(first_seen).collect();
+        (state.observations, state.survey, state.plan) = (observations, survey, entries.clone());
         state.rounds += 1;
-        follow_copies(state, now);
-        let decisions = plan(&state.view);
-        state.plan = decisions.iter().map(|it| describe(core, &state.view, it)).collect();
-        if state.is_observing() || state.view.settings.is_paused {
+        if state.is_observing() || is_paused {
             return;
         }
-        let steps = decisions.into_iter().zip(state.plan.clone()).filter(|it| !it.1.is_refusal);
-        Vec::from_iter(
-            steps.map(|(it, entry)| (state.view.groups[it.group].clone(), it.action, entry)),
-        )
-    };
-    for (group, action, entry) in steps {
+    }
+    for ((group, action, _), entry) in
+        decisions.into_iter().zip(entries).filter(|it| !it.1.is_refusal)
+    {
         begin(core, group, action, entry).await;
     }
-}
-
-/// Notes when each copy was first seen, for its rate.
-fn follow_copies(State { view, observations, copies, .. }: &mut State, now: Nanos) {
-    let arriving = view.groups.iter().flat_map(|it| it.arriving().map(|node| (it.id, node)));
-    let first_seen = |(group, node)| {
-        let known = copies.get(&(group, node)).copied();
-        ((group, node), known.unwrap_or_else(|| (now, observations.bytes_on(node, group))))
-    };
-    *copies = arriving.map(first_seen).collect();
 }
 
 /// Returns the topic of a group, and the number of its partition or shard.
@@ -194,8 +213,7 @@ pub(super) fn name_of(core: &Core, group: GroupId) -> String {
     }
 }
 
-fn describe(core: &Core, view: &View, Decision { group, action, reason }: &Decision) -> Entry {
-    let group = &view.groups[*group];
+fn describe(core: &Core, (group, action, reason): &(Group, Action, String)) -> Entry {
     let words = match action {
         Action::Reassign(nodes) => {
             let only_in =
@@ -264,11 +282,7 @@ async fn begin(core: &Rc<Core>, group: Group, action: Action, entry: Entry) {
                 return;
             };
             if !is_transient(&error) {
-                state.borrow_mut().observations.note_failure(
-                    group.id,
-                    error.to_string(),
-                    core.rt.mono(),
-                );
+                state.borrow_mut().failures.push((group.id, error.to_string()));
             }
             state.borrow_mut().remember(failed(error.to_string()));
         });

@@ -44,6 +44,7 @@ impl Settings {
             split_bytes: self.split_bytes.unwrap_or(old.split_bytes),
             repair_after_ms: self.repair_after_ms.unwrap_or(old.repair_after_ms),
             copy_bytes_per_s: self.copy_bytes_per_s.unwrap_or(old.copy_bytes_per_s),
+            scaling: old.scaling,
         }
     }
 }

@@ -4,8 +4,10 @@ use super::{
     report,
     round::{Call, Entry, State, invalid, name_of, send},
     settings::{Settings, ZoneMember},
+    survey::LISTED_MAX,
     view::Node,
 };
+use crate::scaling::{self, Question};
 use bytes::Bytes;
 use millpond_bson::{Array, Document, ValueRef, doc};
 use millpond_metadata::catalog::META_GROUP;
@@ -15,8 +17,6 @@ use millpond_shard::proto;
 use millpond_wire::messages::{Failure, Opaque};
 use std::{rc::Rc, time::Duration};
 
-/// The decisions, copies and busiest groups that a status lists.
-const LISTED_MAX: usize = 100;
 /// How often a request looks for the leader of the catalog, and the pause in between.
 const ATTEMPTS_MAX: u32 = 50;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
@@ -28,14 +28,23 @@ pub struct Balancer<'a>(pub &'a Rc<Core>);
 impl<'a> Balancer<'a> {
     /// Changes some settings, or none. Returns all of them, the loads, the plan and the last steps.
     pub fn configure(self, settings: Settings) -> LocalBoxFuture<'a, Result<Document, Failure>> {
+        self.at_leader(Call::Status(settings))
+    }
+
+    /// Responds to a question on scaling or capacity.
+    pub fn ask(self, question: Question) -> LocalBoxFuture<'a, Result<Document, Failure>> {
+        self.at_leader(Call::Scaling(question))
+    }
+
+    fn at_leader(self, call: Call) -> LocalBoxFuture<'a, Result<Document, Failure>> {
         Box::pin(async move {
             let (core, mut attempts) = (self.0, 1);
             loop {
                 let status = match core.leaders.leader_of(META_GROUP) {
                     Some(leader) if leader.0 != core.identity.node_id => {
-                        send(core, leader, &Call::Status(settings.clone())).await
+                        send(core, leader, &call).await
                     }
-                    _ => configure_here(core, settings.clone()).await,
+                    _ => execute(core, call.clone()).await,
                 };
                 match status {
                     Err(failure) if !failure.is_final() && attempts < ATTEMPTS_MAX => attempts += 1,
@@ -50,12 +59,22 @@ impl<'a> Balancer<'a> {
 /// Responds to a request of the kind `Balance`, which only a node may send.
 pub fn respond(core: &Rc<Core>, request: Opaque) -> LocalBoxFuture<'_, Result<Opaque, Failure>> {
     Box::pin(async move {
-        let body = match proto::decode(&request.body).map_err(invalid)? {
-            Call::Report => proto::encode(&report::of_node(core).await?),
-            Call::Status(settings) => configure_here(core, settings).await?,
-        };
-        Ok(Opaque { body })
+        Ok(Opaque { body: execute(core, proto::decode(&request.body).map_err(invalid)?).await? })
     })
+}
+
+async fn execute(core: &Rc<Core>, call: Call) -> Result<Bytes, Failure> {
+    match call {
+        Call::Report => Ok(proto::encode(&report::of_node(core).await?)),
+        Call::Status(settings) => configure_here(core, settings).await,
+        Call::Scaling(question) => {
+            let respond = async move |core: Rc<Core>| {
+                core.ensure_meta_leader().await?;
+                Ok(Box::pin(scaling::respond(&core, question)).await?.into_bytes())
+            };
+            core.at(CoreId(0), respond).await?
+        }
+    }
 }
 
 async fn configure_here(core: &Rc<Core>, settings: Settings) -> Result<Bytes, Failure> {
@@ -77,9 +96,7 @@ fn status(core: &Core, state: &State) -> Document {
     let settings = core.catalog.borrow().balancing();
     let entries =
         |all: &mut dyn Iterator<Item = &Entry>| Array::from_iter(all.take(LISTED_MAX).map(entry));
-    let mut busiest = Vec::from_iter(state.view.groups.iter().filter(|it| it.leader_load > 0.0));
-    busiest.sort_by(|a, b| b.leader_load.total_cmp(&a.leader_load));
-    let busiest = busiest.into_iter().take(LISTED_MAX).map(|it| {
+    let busiest = state.survey.busiest.iter().map(|it| {
         doc! {"name": name_of(core, it.id), "group": it.id.0 as i64, "node": it.nodes[0] as i64, "load": it.leader_load}
     });
     let copies =
@@ -94,7 +111,7 @@ fn status(core: &Core, state: &State) -> Document {
         "splitBytes": settings.split_bytes as i64,
         "repairAfterMs": settings.repair_after_ms as i64,
         "copyBytesPerSecond": settings.copy_bytes_per_s as i64,
-        "nodes": Array::from_iter(state.view.nodes.iter().map(|(id, it)| node(*id, it))),
+        "nodes": Array::from_iter(state.survey.nodes.iter().map(|(id, it)| node(*id, it))),
         "busiest": Array::from_iter(busiest),
         "copies": Array::from_iter(copies),
         "plan": entries(&mut state.plan.iter()),
@@ -124,8 +141,7 @@ fn copy(
     (group, node): (GroupId, u64),
     (began, first_bytes): (Nanos, u64),
 ) -> Document {
-    let total = state.view.groups.iter().find(|it| it.id == group).map_or(0, |it| it.bytes);
-    let done = state.observations.bytes_on(node, group).min(total);
+    let [done, total] = state.survey.copies.get(&(group, node)).copied().unwrap_or_default();
     let per_ms = done.saturating_sub(first_bytes) as f64 / ((core.rt.mono() - began) as f64 / 1e6);
     doc! {
         "name": name_of(core, group),

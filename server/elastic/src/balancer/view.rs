@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use millpond_metadata::{catalog::Balancing, catalog::NewShard};
 use millpond_runtime::GroupId;
-use std::{collections::BTreeMap, collections::BTreeSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The input of a plan.
 #[derive(Clone, Debug, Default)]

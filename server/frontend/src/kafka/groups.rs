@@ -110,6 +110,7 @@ fn coordinator_of(frontend: &Frontend, group: &str) -> Result<Broker, i16> {
         let topic = catalog.topic(OFFSETS).ok_or(codes::COORDINATOR_NOT_AVAILABLE)?;
         let partition =
             topic.partitions.get(partition_of(group, topic.partitions.len() as u32) as usize);
+        frontend.core.follow_leaders(partition);
         frontend
             .core
             .leaders

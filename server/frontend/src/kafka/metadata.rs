@@ -309,7 +309,7 @@ fn describe(frontend: &Frontend, topic: &OurTopic) -> Topic {
         error_code: codes::NONE,
         name: Some(StrBytes::from_string(topic.name.clone())),
         topic_id: topic_id(frontend, topic.topic_id),
-        is_internal: topic.internal,
+        is_internal: topic.is_system(),
         partitions: topic.public_partitions().iter().enumerate().map(partition).collect(),
         topic_authorized_operations: OPERATIONS_UNKNOWN,
     }

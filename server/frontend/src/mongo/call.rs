@@ -4,6 +4,7 @@ use crate::{Frontend, conn::Conn};
 use millpond_bson::{Document, DocumentBuilder, Value, doc};
 use millpond_metadata::{
     catalog::{Collection, Namespace},
+    catalog::{LOAD_HISTORY, SCALING_DECISIONS},
     security::acl::{Operation, ResourceType},
 };
 use millpond_mongo::{
@@ -215,7 +216,9 @@ impl<'a> Call<'a> {
         match operation {
             _ if !frontend.core.config.security.authorize => true,
             // A runner obeys these documents, with its own rights here and at the source.
-            _ if namespace.as_str().starts_with("config.migration")
+            // The history of load decides how many nodes are bought.
+            _ if (namespace.as_str().starts_with("config.migration")
+                || [LOAD_HISTORY, SCALING_DECISIONS].contains(&namespace.as_str()))
                 && !matches!(operation, Operation::Read | Operation::Describe)
                 && !frontend.may_cluster(conn, Operation::Alter) =>
             {

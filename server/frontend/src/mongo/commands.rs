@@ -4,7 +4,7 @@ use super::{
     apply_ops, backups,
     call::{Call, Result},
     checks, collections, diagnostics, dropped, fail_point, handshake, host, indexes, listings,
-    operations, options, plan_cache, profiler, projections, reads, regions, replica_set,
+    operations, options, plan_cache, profiler, projections, reads, regions, replica_set, scaling,
     search_indexes, sessions, settings, sharding, stable_api, status, transactions, user_dumps,
     users, writes,
 };
@@ -156,6 +156,10 @@ commands! {
     balancerStart => sharding::start_balancer, Cluster(Alter), [Admin, Writes];
     balancerStop => sharding::stop_balancer, Cluster(Alter), [Admin, Writes];
     configureBalancer => sharding::configure_balancer, Cluster(Alter), [Admin, Writes];
+    scalingStatus => scaling::status, Cluster(Describe), [Admin];
+    configureScaling => scaling::configure, Cluster(Alter), [Admin, Writes];
+    loadHistory => scaling::history, Cluster(Describe), [Admin];
+    capacityPlan => scaling::plan, Cluster(Describe), [Admin];
     split => sharding::split, InHandler, [Admin, Writes];
     mergeChunks => sharding::merge, InHandler, [Admin, Writes];
     moveChunk | movechunk => sharding::relocate, Cluster(Alter), [Admin, Writes];

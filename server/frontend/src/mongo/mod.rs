@@ -8,7 +8,7 @@
 //! - [`commands`]: the table of commands; start here
 //! - [`handshake`], [`writes`], [`reads`], [`explain`], [`collections`], [`indexes`], [`listings`],
 //!   [`sessions`], [`transactions`], [`projections`], [`regions`], [`dropped`],
-//!   [`sharding`], [`diagnostics`], [`fail_point`]: the handlers
+//!   [`sharding`], [`scaling`], [`diagnostics`], [`fail_point`]: the handlers
 //! - [`users`], [`operations`], [`status`], [`settings`], [`host`], [`checks`], [`profiler`]: the
 //!   handlers for administrators; [`tracking`] records what they report, with its [`origin`]
 //! - [`oplog`], [`apply_ops`], [`buckets`], [`user_dumps`]: MongoDB's internals that tools rely on
@@ -41,6 +41,7 @@ mod projections;
 mod reads;
 mod regions;
 mod replica_set;
+mod scaling;
 mod search_indexes;
 mod sessions;
 mod settings;

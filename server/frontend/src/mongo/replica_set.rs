@@ -55,8 +55,12 @@ impl Set {
         let own = core.partition(META_GROUP).and_then(|catalog| catalog.leads().ok());
         let other = core.leaders.led_by(META_GROUP).filter(|(node, _)| node.0 != me);
         let leader = own.map(|term| (NodeId(me), term)).or(other);
+        let partners = core.log_dirs.partners();
         let member = |id, host: &str, port: u16| {
-            let is_reachable = id == me || core.log_dirs.is_peer_alive(NodeId(id));
+            // In a large cluster, a node does not watch all others.
+            let is_watched = partners.as_ref().is_none_or(|all| all.contains(&NodeId(id)))
+                || leader.is_some_and(|(node, _)| node.0 == id);
+            let is_reachable = id == me || !is_watched || core.log_dirs.is_peer_alive(NodeId(id));
             let is_primary = is_reachable && leader.is_some_and(|(node, _)| node.0 == id);
             // Drivers compare addresses in lower case.
             let host = host.to_lowercase();

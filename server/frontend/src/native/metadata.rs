@@ -47,11 +47,14 @@ pub(super) async fn metadata(
         let topics: Vec<TopicInfo> = if request.topics.is_empty() {
             catalog
                 .topics()
-                .filter(|t| (!t.internal || request.internal) && may(&t.name))
+                .filter(|t| (!t.is_system() || request.internal) && may(&t.name))
                 .map(|t| topic_info(frontend, t, &first, request))
                 .collect()
         } else {
             let names: BTreeSet<&String> = request.topics.iter().collect();
+            let known =
+                names.iter().filter(|name| may(name)).filter_map(|name| catalog.topic(name));
+            core.follow_leaders(known.flat_map(|topic| &topic.partitions));
             let info = |name: &String| match catalog.topic(name) {
                 _ if !may(name) => {
                     TopicInfo { failure: Some(permissions::hidden(name)), ..missing(name) }
@@ -136,9 +139,9 @@ pub(super) fn topic_info(
             partition: n as u32,
             group: p.group.0,
             endpoint: on(p, leader),
-            replicas: p.replicas.iter().flat_map(|r| &r.now).map(replica).collect(),
+            replicas: p.replicas.iter().flat_map(|r| r.now.iter()).map(replica).collect(),
             rack_replica: rack_replica(p, leader),
-            moving_to: moves.flat_map(|r| &r.wanted).map(|r| r.node).collect(),
+            moving_to: moves.flat_map(|r| r.wanted.iter()).map(|r| r.node).collect(),
             gaps: if has_gaps { catalog.listed_gaps(&topic.name, n as u32) } else { Vec::new() },
             ..PartitionInfo::default()
         }
@@ -149,7 +152,7 @@ pub(super) fn topic_info(
         partitions: topic.public_partitions().iter().enumerate().map(partition).collect(),
         settings: if *brief { Vec::new() } else { topic.settings.to_wire() },
         collection: topic.collection.iter().map(|it| it.namespace.to_string()).collect(),
-        internal: topic.internal,
+        internal: topic.is_system(),
         failure: None,
     }
 }

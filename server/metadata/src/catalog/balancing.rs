@@ -23,6 +23,62 @@ pub struct Balancing {
     /// The rate at which each core sends copies, in bytes per second. With 0 it adapts to the latency
     /// of writes.
     pub copy_bytes_per_s: u64,
+    /// How the number of nodes follows the load.
+    pub scaling: Scaling,
+}
+
+/// What is done with the number of nodes that the cluster wants.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ScalingMode {
+    /// It is not calculated.
+    Off,
+    /// It is reported.
+    #[default]
+    Advise,
+    /// The Kubernetes operator, or `millpond cluster scale run`, adds and removes nodes.
+    On,
+}
+
+impl ScalingMode {
+    /// Returns the mode with a name.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        [Self::Off, Self::Advise, Self::On].into_iter().find(|mode| mode.name() == name)
+    }
+
+    /// Its name for users.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Advise => "advise",
+            Self::On => "on",
+        }
+    }
+}
+
+/// The settings that decide how many nodes are wanted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Scaling {
+    /// What is done with the result.
+    pub mode: ScalingMode,
+    /// The fewest nodes.
+    pub nodes_min: u32,
+    /// The most nodes; 0 if that was not chosen.
+    pub nodes_max: u32,
+    /// The part of their time that cores should be busy while a node is down, in millionths.
+    pub target_millionths: u32,
+    /// The length of a day, in milliseconds. Tests shorten it, and with it all periods of scaling.
+    pub day_ms: u32,
+}
+
+impl Default for Scaling {
+    fn default() -> Self {
+        let mode = ScalingMode::default();
+        Self { mode, nodes_min: 1, nodes_max: 0, target_millionths: 750_000, day_ms: 86_400_000 }
+    }
 }
 
 impl Default for Balancing {
@@ -34,6 +90,7 @@ impl Default for Balancing {
             split_bytes: 4 << 30,
             repair_after_ms: 10 * 60_000,
             copy_bytes_per_s: 0,
+            scaling: Scaling::default(),
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Plans the changes of the balancer's settings, and of the nodes of zones.
 
 use super::{
-    Balancing, Catalog, CatalogError, ClusterVersion, FOUNDER, Plan, Topic, Zones, records,
+    Balancing, Catalog, CatalogError, ClusterVersion, FOUNDER, Plan, Scaling, ScalingMode, Topic,
+    Zones, cluster::NODES_MAX, records,
 };
 
 const ZONES_MAX: usize = 256;
@@ -16,7 +17,16 @@ impl Catalog {
 
     /// Plans to replace the settings of the balancer.
     pub fn plan_balancing(&self, new: &Balancing) -> Result<Plan, CatalogError> {
+        let Scaling { mode, nodes_min, nodes_max, target_millionths, day_ms } = new.scaling;
         let limits = [
+            ((1..=NODES_MAX as u32).contains(&nodes_min), "the minimum is 1 to 1000 nodes"),
+            (
+                nodes_max == 0 || (nodes_min.max(3)..=NODES_MAX as u32).contains(&nodes_max),
+                "the maximum is 3 to 1000 nodes, and not below the minimum",
+            ),
+            (mode != ScalingMode::On || nodes_max > 0, "the mode `on` needs a maximum of nodes"),
+            ((1_000..=900_000).contains(&target_millionths), "the target is 0.1 to 90 %"),
+            ((60_000..=86_400_000).contains(&day_ms), "a day has a minute to 24 hours"),
             (
                 (1..=1_000_000).contains(&new.busy_millionths),
                 "a busy core has more than 0 and at most 100 %",

@@ -6,8 +6,8 @@
 //! completion. Until then every current (`now`) or target replica keeps its log.
 
 use super::{
-    Catalog, CatalogError, Effect, FOUNDER, Ids, LogDirId, META, Node, NodeState, Partition, Plan,
-    Replica, Replicas, Topic, check_insync, placement, records,
+    Catalog, CatalogError, DiskGeneration, Effect, FOUNDER, Ids, LogDirId, META, Node, NodeState,
+    Partition, Plan, Replica, Replicas, Topic, check_insync, placement, records,
 };
 use crate::keyed::Record;
 use millpond_runtime::{GroupId, NodeId};
@@ -23,6 +23,11 @@ pub const REPLICATION_DEFAULT: usize = 3;
 pub const REPLICATION_MAX: u32 = 7;
 /// Maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1_000;
+/// Maximum voters of the catalog's own group; the other nodes are learners.
+pub const META_VOTERS: usize = 5;
+/// Bytes of records after which a rebalance or a replacement includes no further topic. A change
+/// must fit into a batch of 1 MiB.
+const STEP_BYTES_MAX: usize = 256 << 10;
 /// Bytes of the records of the topics that are repaired together: about a hundred small ones.
 const HEAL_BYTES_MAX: usize = 32 << 10;
 
@@ -90,8 +95,7 @@ impl Partition {
 
     /// Returns the replicas, first converting an unreplicated log into a group with one replica.
     fn replicate(&mut self, ids: &mut Ids) -> &mut Replicas {
-        self.replicas
-            .get_or_insert_with(|| Box::new(Replicas::begin(vec![ids.replica_on(FOUNDER)])))
+        self.replicas.get_or_insert_with(|| Replicas::begin(vec![ids.replica_on(FOUNDER)]))
     }
 
     /// Returns the node of the preferred leader.
@@ -270,13 +274,13 @@ impl Catalog {
         &self,
         ids: &mut Ids,
         wanted: &NewReplicas,
-    ) -> Vec<Option<Box<Replicas>>> {
+    ) -> Vec<Option<Replicas>> {
         if self.has_only_founder() {
             return vec![None; wanted.partitions() as usize];
         }
         let mut begin = |nodes: Vec<u64>| {
             let all = nodes.into_iter().map(|node| ids.replica_on(node)).collect();
-            Some(Box::new(Replicas::begin(all)))
+            Some(Replicas::begin(all))
         };
         match wanted {
             NewReplicas::Assigned(nodes) => nodes.iter().cloned().map(begin).collect(),
@@ -332,7 +336,7 @@ impl Catalog {
         }
         let replicas = topic.partitions[*number as usize].replicate(ids);
         if nodes.is_empty() {
-            replicas.set_target(replicas.now.clone());
+            replicas.set_target(replicas.now.to_vec());
         } else {
             replicas.set_target_nodes(nodes, ids);
         }
@@ -459,17 +463,23 @@ impl Catalog {
                 &Node { state: NodeState::Leaving, replaced_by: Some(id), ..before.clone() },
             ),
         ];
+        // What does not fit is repaired later, as for any node that leaves.
+        let mut bytes = 0;
         for topic in self.topics().filter(|t| t.name != META) {
             let mut moved = topic.clone();
-            let wanted = moved
-                .partitions
-                .iter_mut()
-                .filter_map(|p| p.replicas.as_mut())
-                .flat_map(|r| &mut r.wanted);
-            wanted.filter(|r| r.node == lost).for_each(|r| *r = ids.replica_on(id));
-            if moved != *topic {
-                written.push(records::topic(&moved, self.version));
+            for replicas in moved.partitions.iter_mut().filter_map(|p| p.replicas.as_mut()) {
+                let replaced = |r: &Replica| if r.node == lost { ids.replica_on(id) } else { *r };
+                replicas.wanted = replicas.wanted.iter().map(replaced).collect();
             }
+            if moved == *topic {
+                continue;
+            }
+            let records = self.update_of(&moved);
+            if bytes > 0 && bytes + size_of(&records) > STEP_BYTES_MAX {
+                break;
+            }
+            bytes += size_of(&records);
+            written.extend(records);
         }
         ids.epoch += 1;
         written.push(records::ids(ids));
@@ -510,9 +520,9 @@ impl Catalog {
             let Some((topic, number)) = self.partition_of(*group) else { continue };
             let topic = topics.entry(topic.name.clone()).or_insert_with(|| topic.clone());
             if let Some(replicas) = &mut topic.partitions[number as usize].replicas
-                && replicas.now != *now
+                && *replicas.now != **now
             {
-                replicas.now.clone_from(now);
+                replicas.now = now.as_slice().into();
             }
         }
         topics.retain(|name, topic| self.topic(name) != Some(topic));
@@ -545,7 +555,7 @@ impl Catalog {
             else {
                 continue;
             };
-            let mut wanted = replicas.wanted.clone();
+            let mut wanted = replicas.wanted.to_vec();
             wanted[at] = ids.replica_on(old.node);
             replicas.set_target(wanted);
         }
@@ -579,18 +589,18 @@ impl Catalog {
     /// nodes.
     ///
     /// Handles one topic per call, or several small ones. When no topic needs repair, removes a
-    /// replaced node.
+    /// replaced node, or the records of deleted groups.
     #[must_use = "a plan does nothing until its records are synced and applied"]
     pub fn plan_heal(&self) -> Plan {
-        let nothing = Plan { records: Vec::new(), topic: None };
+        let tidy = || Plan { records: self.stale_group_records(), topic: None };
         if self.nodes.len() < 2 {
-            return nothing;
+            return tidy();
         }
         let (mut ids, mut load, mut bytes) = (self.ids, self.load(), 0);
         let mut step = Vec::new();
         for topic in self.topics().filter(|t| t.name != META) {
             let Some(healed) = self.healed(&mut ids, &mut load, topic) else { continue };
-            bytes += records::topic(&healed, self.version).value.map_or(0, |value| value.len());
+            bytes += size_of(&self.update_of(&healed));
             if bytes > HEAL_BYTES_MAX && !step.is_empty() {
                 break;
             }
@@ -603,7 +613,7 @@ impl Catalog {
             .nodes
             .iter()
             .filter(|(_, node)| node.replaced_by.is_some() && node.state == NodeState::Leaving);
-        replaced.filter_map(|(id, _)| self.plan_node_removal(*id).ok()).next().unwrap_or(nothing)
+        replaced.filter_map(|(id, _)| self.plan_node_removal(*id).ok()).next().unwrap_or_else(tidy)
     }
 
     /// Returns the topic with all its target replicas on eligible nodes; `None` if it has them.
@@ -625,16 +635,21 @@ impl Catalog {
         (healed != *topic).then_some(healed)
     }
 
-    /// Plans moves that balance replicas and preferred leaders across the nodes.
+    /// Plans moves that balance replicas and preferred leaders across the nodes. With thousands of
+    /// moves, it plans only the first ones.
     #[must_use = "a plan does nothing until its records are synced and applied"]
     pub fn plan_rebalance(&self) -> (Plan, RebalanceReply) {
         let (before, mut load, mut ids) = (self.load(), self.load(), self.ids);
         let mut reply = RebalanceReply::default();
-        let mut topics: Vec<Topic> = self.topics().filter(|t| t.name != META).cloned().collect();
-        for topic in &mut topics {
+        let (mut topics, mut bytes) = (Vec::new(), 0);
+        for old in self.topics().filter(|t| t.name != META) {
+            if bytes > 0 && bytes + size_of(&[records::topic(old, self.version)]) > STEP_BYTES_MAX {
+                break;
+            }
+            let mut topic = old.clone();
             for (number, partition) in topic.partitions.iter_mut().enumerate() {
                 let Some(replicas) = &mut partition.replicas else { continue };
-                let mut wanted = replicas.wanted.clone();
+                let mut wanted = replicas.wanted.to_vec();
                 for at in 0..wanted.len() {
                     let nodes: Vec<u64> = wanted.iter().map(|r| r.node).collect();
                     if let Some(to) = placement::better_node(&mut load, &nodes, at) {
@@ -654,8 +669,11 @@ impl Catalog {
                 }
                 replicas.set_target(wanted);
             }
+            if topic != *old {
+                bytes += size_of(&self.update_of(&topic));
+                topics.push(topic);
+            }
         }
-        topics.retain(|topic| self.topic(&topic.name) != Some(topic));
         reply.loads = load
             .iter()
             .map(|(id, after)| {
@@ -673,15 +691,42 @@ impl Catalog {
     }
 
     fn plan_topic_updates(&self, topics: impl Iterator<Item = Topic>, ids: Ids) -> Plan {
-        let mut written: Vec<Record> =
-            topics.map(|topic| records::topic(&topic, self.version)).collect();
+        let mut written: Vec<Record> = topics.flat_map(|topic| self.update_of(&topic)).collect();
         if !written.is_empty() {
             written.push(records::ids(Ids { epoch: ids.epoch + 1, ..ids }));
         }
         Plan { records: written, topic: None }
     }
 
+    /// Returns whether `node` differs from what a node has registered since its start only by a
+    /// later disk generation.
+    #[must_use]
+    pub fn is_next_generation(&self, id: u64, node: &Node) -> bool {
+        self.nodes.get(&id).is_some_and(|known| {
+            let Node { meta, state, replaced_by, age, .. } = *known;
+            age.precedes(node.age)
+                && *known == Node { meta, state, replaced_by, age, ..node.clone() }
+        })
+    }
+
+    /// Plans to record later disk generations of nodes that have not restarted since.
+    pub fn plan_generations(&self, all: &BTreeMap<u64, DiskGeneration>) -> Plan {
+        let record = |(id, age): (&u64, &DiskGeneration)| {
+            let known = self.nodes.get(id).filter(|known| known.age.precedes(*age))?;
+            Some(records::node(*id, &Node { age: *age, ..known.clone() }))
+        };
+        Plan { records: all.iter().filter_map(record).collect(), topic: None }
+    }
+
     pub(super) fn put_node(&mut self, id: u64, node: Option<Node>) -> Vec<Effect> {
+        if let Some((known, node)) = self.nodes.get_mut(&id).zip(node.as_ref())
+            && known.age.precedes(node.age)
+            && *known == (Node { age: known.age, ..node.clone() })
+        {
+            // The common case, which must not take time for each node.
+            known.age = node.age;
+            return Vec::new();
+        }
         match node {
             Some(node) => drop(self.nodes.insert(id, node)),
             None => drop(self.nodes.remove(&id)),
@@ -702,9 +747,8 @@ impl Catalog {
             .filter(|(_, node)| node.meta != 0)
             .map(|(id, node)| Replica { id: node.meta, node: *id })
             .collect();
-        let replicas = (!self.meta_first.is_empty() && !all.is_empty()).then(|| {
-            Box::new(Replicas { first: self.meta_first.clone(), now: all.clone(), wanted: all })
-        });
+        let replicas = (!self.meta_first.is_empty() && !all.is_empty())
+            .then(|| Replicas::at(self.meta_first.as_slice().into(), &all, &all));
         let mut effects = vec![Effect::Nodes];
         if let Some(mut meta) = self.topic(META).cloned()
             && meta.partitions[0].replicas != replicas
@@ -715,10 +759,14 @@ impl Catalog {
                 meta.partitions[0].group,
                 meta.settings.clone(),
             ));
-            self.index(meta);
+            self.index(meta.into());
         }
         effects
     }
+}
+
+fn size_of(records: &[Record]) -> usize {
+    records.iter().map(|it| it.key.len() + it.value.as_ref().map_or(0, |value| value.len())).sum()
 }
 
 pub(super) fn bad_placement(topic: &Topic, placement: &Placement, why: &str) -> CatalogError {

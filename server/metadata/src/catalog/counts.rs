@@ -1,6 +1,6 @@
 //! Sums over all topics, kept up to date so that planning a topic does not visit the others.
 
-use super::{FOUNDER, LogDirId, Topic};
+use super::{FOUNDER, LogDirId, Partition, Topic};
 use std::collections::BTreeMap;
 
 /// Counts over all topics except `__meta`. No map holds a zero.
@@ -46,17 +46,18 @@ impl Counts {
         self.options_bytes
     }
 
-    fn count(&mut self, topic: &Topic, sign: isize) {
-        for partition in &topic.partitions {
-            adjust(&mut self.partitions, partition.log_dir, sign);
-            adjust(&mut self.leaders, partition.preferred(), sign);
-            match &partition.replicas {
-                Some(all) => {
-                    all.wanted.iter().for_each(|r| adjust(&mut self.replicas, r.node, sign))
-                }
-                None => adjust(&mut self.replicas, FOUNDER, sign),
-            }
+    /// Adds a partition with the sign 1, and removes it with -1.
+    pub(super) fn count_partition(&mut self, partition: &Partition, sign: isize) {
+        adjust(&mut self.partitions, partition.log_dir, sign);
+        adjust(&mut self.leaders, partition.preferred(), sign);
+        match &partition.replicas {
+            Some(all) => all.wanted.iter().for_each(|r| adjust(&mut self.replicas, r.node, sign)),
+            None => adjust(&mut self.replicas, FOUNDER, sign),
         }
+    }
+
+    fn count(&mut self, topic: &Topic, sign: isize) {
+        topic.partitions.iter().for_each(|partition| self.count_partition(partition, sign));
         if let Some(collection) = &topic.collection {
             adjust(&mut self.collections, collection.namespace.database().to_owned(), sign);
             let bytes = sign * collection.options.len() as isize;

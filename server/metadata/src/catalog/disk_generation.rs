@@ -24,6 +24,11 @@ pub struct DiskGeneration {
 }
 
 impl DiskGeneration {
+    /// Returns whether the same process has reached `later` after this generation.
+    pub(super) fn precedes(self, later: Self) -> bool {
+        self.start == later.start && self.count < later.count
+    }
+
     /// Returns whether this generation equals or succeeds `known`, so that the disk is not stale.
     #[must_use]
     pub fn is_at_least(self, known: Self) -> bool {

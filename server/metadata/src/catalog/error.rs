@@ -358,7 +358,9 @@ impl CatalogError {
             Self::UnknownTopic { .. } => {
                 "see `millpond topic list`, or create it with `millpond topic create`".into()
             }
-            Self::Balancing { .. } => "see docs/grow-and-shrink.md".into(),
+            Self::Balancing { .. } => {
+                "see docs/grow-and-shrink.md and docs/size-a-cluster.md".into()
+            }
             Self::Handover { .. } => "see `millpond collection shards`".into(),
             Self::Backup { .. } => "see `millpond restore status`".into(),
             Self::Outdated { .. } => "refresh the metadata and retry".into(),

@@ -274,8 +274,8 @@ impl Catalog {
         if topic == *old {
             return Ok(Plan { records: Vec::new(), topic: Some(topic) });
         }
-        let record = records::topic(&topic, self.version);
         if matches!(step, ShardStep::Plan(_) | ShardStep::Zone(_)) {
+            let record = records::topic(&topic, self.version);
             let bytes = record.value.as_ref().map_or(0, Bytes::len);
             check_limit(
                 "bytes in the list of shards, with the sealed ones",
@@ -283,8 +283,9 @@ impl Catalog {
                 RECORD_BYTES_MAX,
             )?;
         }
-        let ids = records::ids(Ids { epoch: ids.epoch + 1, ..ids });
-        Ok(Plan { records: vec![record, ids], topic: Some(topic) })
+        let mut records = self.update_of(&topic);
+        records.push(records::ids(Ids { epoch: ids.epoch + 1, ..ids }));
+        Ok(Plan { records, topic: Some(topic) })
     }
 
     /// Fails if the place of a collection in the catalog rules out a handover.

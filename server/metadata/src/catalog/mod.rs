@@ -31,6 +31,8 @@ mod counts;
 mod departures;
 mod disk_generation;
 mod error;
+mod group_index;
+mod group_records;
 mod handovers;
 pub mod names;
 mod namespace;
@@ -57,7 +59,7 @@ pub use accounts::{ROLES_MAX, USER_DROPS_PER_CHANGE_MAX};
 pub use acls::{ACLS_MAX, ACLS_PER_CHANGE_MAX, acl_entry};
 pub use backup_changes::BackupChange;
 pub use backups::{Backup, Hold, Location, Restore, RestoreRequest, RestoreState};
-pub use balancing::{Balancing, Zones};
+pub use balancing::{Balancing, Scaling, ScalingMode, Zones};
 pub use cluster::Hosting;
 pub use collections::{
     Alter, Closed, Closure, CollectionChange, DROPS_PER_CHANGE_MAX, OPTIONS_BYTES_MAX, Rename,
@@ -87,6 +89,7 @@ use bytes::Bytes;
 use cluster::NewReplicas;
 use counts::Counts;
 use departures::Departures;
+use group_index::GroupIndex;
 use millpond_runtime::GroupId;
 use millpond_wire::messages::{AlterTopic, CreateTopic, DeleteTopic, Setting};
 use records::MetaRecord;
@@ -112,6 +115,10 @@ pub const CONFLICTS: &str = "config.conflicts";
 pub const PROJECTIONS: &str = "config.projections";
 /// The collection whose shard prepares the transactions that change no document. It stays empty.
 pub const OUTBOX: &str = "config.outbox";
+/// The collection with the load of the cluster in each five minutes.
+pub const LOAD_HISTORY: &str = "config.load";
+/// The collection with each change of the nodes that are wanted.
+pub const SCALING_DECISIONS: &str = "config.scaling";
 /// The local logs that take part in the transactions of a region's homes.
 pub const COMPANION_LOGS: [&str; 3] = [OFFSETS, PROJECTIONS, OUTBOX];
 /// The Raft group of `__meta`, in [`LogDirId`] 0.
@@ -120,8 +127,10 @@ pub const META_GROUP: GroupId = GroupId(1);
 pub const PARTITIONS_DEFAULT: u32 = 1;
 /// Maximum partition count of a topic. Its record in `__meta` must fit into a batch of 1 MiB.
 pub const PARTITIONS_PER_TOPIC_MAX: u32 = 10_000;
-/// Maximum number of partitions across all topics and collections.
+/// Maximum number of partitions across all topics and collections, in a cluster of up to 240 nodes.
 pub const PARTITIONS_MAX: usize = 120_000;
+/// The same for each node of a larger one.
+const PARTITIONS_PER_NODE_MAX: usize = 500;
 
 /// Id of the node that bootstrapped the cluster.
 pub const FOUNDER: u64 = 1;
@@ -143,7 +152,7 @@ pub struct Partition {
     /// The log directory, which is the same on every node that hosts the partition.
     pub log_dir: LogDirId,
     /// The replicas; `None` for an unreplicated log on the founder.
-    pub replicas: Option<Box<Replicas>>,
+    pub replicas: Option<Replicas>,
 }
 
 /// One topic.
@@ -253,6 +262,13 @@ impl Sharding {
 }
 
 impl Topic {
+    /// Whether lists show it as internal. The history of load is an ordinary collection, but each
+    /// cluster gets it without being asked.
+    #[must_use]
+    pub fn is_system(&self) -> bool {
+        self.internal || self.collection.is_some() && is_history(&self.name)
+    }
+
     /// Creates a topic that has no id and no partitions yet.
     fn new(name: &str, internal: bool, settings: TopicSettings) -> Self {
         Self {
@@ -352,7 +368,9 @@ pub struct Catalog {
     /// The three indexes share each topic, and so do clones of the catalog.
     topics: BTreeMap<String, Arc<Topic>>,
     by_id: BTreeMap<u64, Arc<Topic>>,
-    groups: BTreeMap<GroupId, (Arc<Topic>, u32)>,
+    groups: GroupIndex,
+    /// The groups that have a record of their own.
+    recorded_groups: BTreeSet<GroupId>,
     counts: Counts,
     departures: Departures,
     quotas: BTreeMap<QuotaEntity, Quota>,
@@ -391,8 +409,11 @@ impl Catalog {
             partitions: vec![Partition { group: META_GROUP, log_dir: LogDirId(0), replicas: None }],
             ..Topic::new(META, true, Self::meta_settings())
         });
+        let mut groups = GroupIndex::default();
+        groups.insert(&meta);
         Self {
-            groups: BTreeMap::from([(META_GROUP, (Arc::clone(&meta), 0))]),
+            groups,
+            recorded_groups: BTreeSet::new(),
             by_id: BTreeMap::from([(meta.topic_id, Arc::clone(&meta))]),
             topics: BTreeMap::from([(META.to_owned(), meta)]),
             counts: Counts::default(),
@@ -454,11 +475,28 @@ impl Catalog {
         self.topics.values().map(Arc::as_ref)
     }
 
+    /// The number of topics, with internal ones.
+    #[must_use]
+    pub fn topic_count(&self) -> usize {
+        self.topics.len()
+    }
+
+    /// Returns those of these topics that exist, for [`Catalog::adopt`].
+    pub fn share(&self, names: &[String]) -> impl Iterator<Item = Arc<Topic>> {
+        names.iter().filter_map(|name| self.topics.get(name).cloned())
+    }
+
+    /// Uses the topic of another catalog in place of its own, if they are equal.
+    pub fn adopt(&mut self, topic: Arc<Topic>) {
+        if self.topics.get(&topic.name) == Some(&topic) {
+            self.index(topic);
+        }
+    }
+
     /// The topic of a group, and its index in [`Topic::partitions`].
     #[must_use]
     pub fn partition_of(&self, group: GroupId) -> Option<(&Topic, u32)> {
-        let (topic, partition) = self.groups.get(&group)?;
-        Some((topic, *partition))
+        self.groups.get(group)
     }
 
     /// Returns the shard that has a group, and its collection's topic.
@@ -472,6 +510,12 @@ impl Catalog {
     #[must_use]
     pub fn partitions(&self) -> usize {
         self.groups.len()
+    }
+
+    /// Returns the most partitions that this cluster can have.
+    #[must_use]
+    pub fn partitions_max(&self) -> usize {
+        PARTITIONS_MAX.max(PARTITIONS_PER_NODE_MAX * self.nodes.len())
     }
 
     /// Returns the persistent metadata epoch, which every topic change increments.
@@ -499,6 +543,10 @@ impl Catalog {
                 return Ok(Plan { records: Vec::new(), topic: Some(existing.clone()) });
             }
             return Err(CatalogError::TopicExists { name: request.name.clone() });
+        }
+        if is_history(&request.name) {
+            let why = "it is reserved for the history of load".into();
+            return Err(CatalogError::BadName { name: request.name.clone(), why });
         }
         if request.as_of != 0 && request.as_of < self.ids.deleted {
             return Err(CatalogError::Outdated { name: request.name.clone() });
@@ -664,6 +712,7 @@ impl Catalog {
                 self.put_topic(name, topic).map_err(|why| BadRecord::new(META, key, why))
             }
             MetaRecord::Topic(name, None) => Ok(self.drop_topic(&name)),
+            MetaRecord::Group(group, replicas) => Ok(self.put_group(group, replicas)),
             MetaRecord::Departure(id, departure) => {
                 self.departures.put(id, departure);
                 Ok(Vec::new())
@@ -786,8 +835,7 @@ impl Catalog {
                     "{name}-{number}: group {} was never allocated",
                     p.group
                 );
-                let indexed =
-                    self.groups.get(&p.group).map(|(n, i)| (n.name.as_str(), *i as usize));
+                let indexed = self.groups.get(p.group).map(|(n, i)| (n.name.as_str(), i as usize));
                 assert_eq!(
                     indexed,
                     Some((name.as_str(), number)),
@@ -843,11 +891,11 @@ impl Catalog {
             let why = format!("at most {PARTITIONS_PER_TOPIC_MAX} are allowed");
             return Err(CatalogError::BadPartitions { name: name.into(), requested, why });
         }
-        if self.groups.len() + more > PARTITIONS_MAX {
+        if self.groups.len() + more > self.partitions_max() {
             return Err(CatalogError::Full {
                 what: "partitions",
                 count: self.groups.len(),
-                max: PARTITIONS_MAX,
+                max: self.partitions_max(),
             });
         }
         Ok(())
@@ -921,7 +969,7 @@ impl Catalog {
         }
         let renamed = self.former_name(&topic).and_then(|former| self.remove_topic(&former));
         for p in &topic.partitions {
-            if let Some((other, n)) = self.groups.get(&p.group).filter(|(it, _)| it.name != name) {
+            if let Some((other, n)) = self.groups.get(p.group).filter(|(it, _)| it.name != name) {
                 return Err(format!("group {} belongs to {}-{n}", p.group, other.name));
             }
         }
@@ -929,9 +977,8 @@ impl Catalog {
             return Err(format!("id {} belongs to {}", topic.topic_id, other.name));
         }
         let old = self.remove_topic(&name);
-        let survives = |p: &Partition| {
-            topic.partitions.iter().any(|is| (is.group, is.log_dir) == (p.group, p.log_dir))
-        };
+        let places = BTreeSet::from_iter(topic.partitions.iter().map(|p| (p.group, p.log_dir)));
+        let survives = |p: &Partition| places.contains(&(p.group, p.log_dir));
         let mut effects = Vec::new();
         // Compaction may have removed the tombstone between two topics of the same name.
         for p in old.iter().flat_map(|t| &t.partitions).filter(|p| !survives(p)) {
@@ -952,7 +999,7 @@ impl Catalog {
             }
         }
         self.counts.add(&topic);
-        self.index(topic);
+        self.index(topic.into());
         Ok(effects)
     }
 
@@ -961,25 +1008,24 @@ impl Catalog {
         topic.partitions.iter().map(|p| Effect::Drop(p.log_dir, p.group)).collect()
     }
 
-    /// Adds a topic to all indexes.
-    fn index(&mut self, topic: Topic) {
-        let topic = Arc::new(topic);
-        for (number, p) in topic.partitions.iter().enumerate() {
-            self.groups.insert(p.group, (Arc::clone(&topic), number as u32));
-        }
+    /// Adds a topic to all indexes, in place of one with its name.
+    fn index(&mut self, topic: Arc<Topic>) {
+        self.unindex(&topic.name);
+        self.groups.insert(&topic);
         self.by_id.insert(topic.topic_id, Arc::clone(&topic));
         self.topics.insert(topic.name.clone(), topic);
     }
 
-    /// Removes a topic from all indexes and counts.
-    fn remove_topic(&mut self, name: &str) -> Option<Arc<Topic>> {
+    fn unindex(&mut self, name: &str) -> Option<Arc<Topic>> {
         let topic = self.topics.remove(name)?;
         self.by_id.remove(&topic.topic_id);
-        for p in &topic.partitions {
-            self.groups.remove(&p.group);
-        }
-        self.counts.remove(&topic);
+        self.groups.remove(&topic);
         Some(topic)
+    }
+
+    /// Removes a topic from all indexes and counts.
+    fn remove_topic(&mut self, name: &str) -> Option<Arc<Topic>> {
+        self.unindex(name).inspect(|topic| self.counts.remove(topic))
     }
 }
 
@@ -1006,6 +1052,10 @@ fn bad_insync(settings: &TopicSettings, why: String) -> CatalogError {
         value: settings.insync_min.to_string(),
         why,
     }
+}
+
+fn is_history(name: &str) -> bool {
+    [LOAD_HISTORY, SCALING_DECISIONS].contains(&name)
 }
 
 fn internal_settings() -> TopicSettings {

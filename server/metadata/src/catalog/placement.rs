@@ -43,21 +43,55 @@ pub struct NodeLoad {
     pub leaders: usize,
 }
 
+/// The nodes on each side of a node with which it shares groups.
+const REACH: u64 = 16;
+
+/// Returns how far two nodes of a cluster of `nodes` are apart, or 0 if they may share groups
+/// freely.
+///
+/// Nodes that share a group exchange heartbeats, so each must share with a bounded number. The ids
+/// are spread over a ring by Fibonacci hashing (Knuth, TAOCP 3, 6.4), which puts new nodes evenly
+/// between old ones. The replicas of a group stay within about [`REACH`] places. All nodes of a
+/// cluster of up to twice as many are that close.
+#[must_use]
+pub fn distance(one: u64, other: u64, nodes: usize) -> u64 {
+    let ahead = one.wrapping_sub(other).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let reach = (u64::MAX / nodes.max(1) as u64).saturating_add(1).saturating_mul(REACH);
+    ahead.min(ahead.wrapping_neg()).saturating_sub(reach)
+}
+
+/// Returns whether a group that has `others` gets no wider if it has `to` in place of `from`.
+#[must_use]
+pub fn stays_close(
+    others: impl Iterator<Item = u64> + Clone,
+    [from, to]: [u64; 2],
+    nodes: usize,
+) -> bool {
+    let width = |node| others.clone().map(|other| distance(node, other, nodes)).max();
+    width(to) <= width(from)
+}
+
 /// Extends `kept` to `replication` nodes and adds the chosen ones to the loads in `nodes`.
 ///
-/// Prefers unused racks, then the nodes with the fewest replicas. The first node of a new partition
-/// is its preferred leader and is one with the fewest leaders.
+/// Prefers unused racks, then close nodes, then those with the fewest replicas. The first node of a
+/// new partition is its preferred leader and is one with the fewest leaders.
 pub fn spread(nodes: &mut BTreeMap<u64, NodeLoad>, kept: &[u64], replication: usize) -> Vec<u64> {
     let mut all = kept.to_vec();
     while all.len() < replication {
         let racks: BTreeSet<&str> =
             all.iter().filter_map(|n| nodes.get(n)).map(|n| n.rack.as_str()).collect();
-        let free = nodes.iter().filter(|(id, _)| !all.contains(id));
-        let cost = |(id, load): &(&u64, &NodeLoad)| {
+        let width =
+            |id: u64| all.iter().map(|it| distance(id, *it, nodes.len())).max().unwrap_or(0);
+        let cost = |(id, load): (&u64, &NodeLoad)| {
             let leads = if all.is_empty() { load.leaders } else { 0 };
-            (racks.contains(load.rack.as_str()), leads, load.replicas, **id)
+            (racks.contains(load.rack.as_str()), width(*id), leads, load.replicas, *id)
         };
-        let Some(best) = free.min_by_key(cost).map(|(id, _)| *id) else { break };
+        let free = nodes.iter().filter(|(id, _)| !all.contains(id));
+        // Most nodes of a large cluster are far, and are considered only for their racks.
+        let close = free.clone().filter(|(id, _)| width(**id) == 0).map(cost).min();
+        let has_racks = racks.iter().any(|rack| !rack.is_empty());
+        let close = close.filter(|(shares_rack, ..)| !(*shares_rack && has_racks));
+        let Some((.., best)) = close.or_else(|| free.map(cost).min()) else { break };
         if let Some(load) = nodes.get_mut(&best) {
             load.replicas += 1;
             load.leaders += usize::from(all.is_empty());
@@ -78,6 +112,11 @@ pub fn better_node(nodes: &mut BTreeMap<u64, NodeLoad>, all: &[u64], at: usize) 
         !all.contains(id)
             && load.replicas + 2 <= from.replicas
             && shared(&load.rack) <= shared(&from.rack)
+            && stays_close(
+                all.iter().copied().filter(|it| *it != all[at]),
+                [all[at], **id],
+                nodes.len(),
+            )
     };
     let to = nodes
         .iter()

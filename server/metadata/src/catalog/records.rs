@@ -7,6 +7,7 @@
 //!                     "settings":{"retention.ms":"1000"},
 //!                     "replicas":[null,{"first":[[5,1]],"now":[[5,1]],"wanted":[[5,1],[6,2]]}],
 //!                     "attempt":77}
+//!   group/<id>       {"v":1,"state":{"first":[[5,1]],"wanted":[[6,2]]}}
 //!   departure/<id>   {"v":1,"namespace":"shop.drafts","uuid":"00ff","topic_id":3,"group":17,
 //!                     "arrival":null,"time":77,"is_exact":true,"fate":{"renamed":"shop.orders"}}
 //!   node/<id>        {"v":1,"host":"a.example","ip":"10.0.0.1","port":7400,"ports":[7401],
@@ -46,6 +47,8 @@
 //!   unreplicated.
 //! - From cluster version 2, `now` is omitted if it equals `first`, and `wanted` if it equals
 //!   `now`.
+//! - `group/<id>` has the replicas of one partition of a large topic. The later of it and of the
+//!   topic's record counts. From cluster version 3.
 //! - `version` holds the cluster version. It is 1 without this record.
 //! - `attempt` is the idempotency token of the create request, if it had one.
 //! - `altered` is the epoch at which the topic got its name or was last altered.
@@ -107,6 +110,7 @@ const HANDOVER_VERSION: u32 = 4;
 #[derive(Debug)]
 pub(super) enum MetaRecord {
     Topic(String, Option<Topic>),
+    Group(GroupId, Option<Replicas>),
     Departure(u64, Option<Departure>),
     Quota(QuotaEntity, Option<Quota>),
     User(String, Mechanism, Option<Credential>),
@@ -168,20 +172,20 @@ struct ReplicasValue {
 
 impl ReplicasValue {
     fn new(Replicas { first, now, wanted }: &Replicas, version: ClusterVersion) -> Self {
-        let unless_same = |list: &Vec<Replica>, before: &Vec<Replica>| {
-            (version < ClusterVersion::SHORT_REPLICAS || list != before).then(|| list.clone())
+        let unless_same = |list: &[Replica], before: &[Replica]| {
+            (version < ClusterVersion::SHORT_REPLICAS || list != before).then(|| list.to_vec())
         };
         Self {
-            first: first.clone(),
+            first: first.to_vec(),
             now: unless_same(now, first),
             wanted: unless_same(wanted, now),
         }
     }
 
-    fn read(&self) -> Box<Replicas> {
+    fn read(&self) -> Replicas {
         let now = self.now.as_ref().unwrap_or(&self.first);
         let wanted = self.wanted.as_ref().unwrap_or(now);
-        Box::new(Replicas { first: self.first.clone(), now: now.clone(), wanted: wanted.clone() })
+        Replicas::at(self.first.as_slice().into(), now, wanted)
     }
 }
 
@@ -330,7 +334,7 @@ pub(super) fn topic(topic: &Topic, version: ClusterVersion) -> Record {
             Vec::new()
         } else {
             let value = |replicas| ReplicasValue::new(replicas, version);
-            topic.partitions.iter().map(|p| p.replicas.as_deref().map(value)).collect()
+            topic.partitions.iter().map(|p| p.replicas.as_ref().map(value)).collect()
         },
         attempt: topic.attempt,
         altered: topic.altered,
@@ -349,6 +353,12 @@ pub(super) fn topic(topic: &Topic, version: ClusterVersion) -> Record {
         restored_by: topic.restored_by,
     };
     Record { key: topic_key(&topic.name), value: Some(json(&value)) }
+}
+
+pub(super) fn group(group: GroupId, replicas: Option<&Replicas>) -> Record {
+    let state = replicas.map(|it| ReplicasValue::new(it, ClusterVersion::GROUP_RECORDS));
+    let value = state.map(|state| json(&StateValue { v: VERSION, state }));
+    Record { key: format!("group/{}", group.0).into(), value }
 }
 
 pub(super) fn topic_tombstone(name: &str) -> Record {
@@ -566,6 +576,15 @@ pub(super) fn read(key: &[u8], value: Option<&[u8]>) -> Result<MetaRecord, BadRe
     if let Some(name) = text.strip_prefix("topic/") {
         let topic = value.map(|v| parse_topic(key, name, v)).transpose()?;
         return Ok(MetaRecord::Topic(name.to_owned(), topic));
+    }
+    if let Some(id) = text.strip_prefix("group/") {
+        let id = id.parse().map_err(|_| bad("invalid group id".into()))?;
+        let value = value.map(|v| parse::<StateValue<ReplicasValue>>(key, v)).transpose()?;
+        let replicas = value.map(|v| v.state.read());
+        if replicas.as_ref().is_some_and(|it| it.now.is_empty() || it.wanted.is_empty()) {
+            return Err(bad("a group without replicas".into()));
+        }
+        return Ok(MetaRecord::Group(GroupId(id), replicas));
     }
     if let Some(id) = text.strip_prefix("departure/") {
         let id = id.parse().map_err(|_| bad("invalid departure id".into()))?;

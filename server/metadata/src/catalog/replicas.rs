@@ -2,6 +2,7 @@
 
 use super::Ids;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// One replica of a Raft group: an id that is never reused, and its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -25,22 +26,33 @@ impl From<Replica> for (u64, u64) {
     }
 }
 
-/// The replicas of a partition.
+/// The replicas of a partition. Lists that are equal share their memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replicas {
     /// The initial members of the Raft group.
-    pub first: Vec<Replica>,
+    pub first: Arc<[Replica]>,
     /// The current replicas, as last reported by the leader.
-    pub now: Vec<Replica>,
+    pub now: Arc<[Replica]>,
     /// The target replicas. The first is the preferred leader.
-    pub wanted: Vec<Replica>,
+    pub wanted: Arc<[Replica]>,
 }
 
 impl Replicas {
     /// Creates the replica set of a new group with these initial members.
     #[must_use]
     pub fn begin(all: Vec<Replica>) -> Self {
-        Self { first: all.clone(), now: all.clone(), wanted: all }
+        let all = Arc::from(all);
+        Self { first: Arc::clone(&all), now: Arc::clone(&all), wanted: all }
+    }
+
+    /// Returns the replicas of the same group at another time.
+    #[must_use]
+    pub(super) fn at(first: Arc<[Replica]>, now: &[Replica], wanted: &[Replica]) -> Self {
+        let shared = |list: &[Replica], with: &Arc<[Replica]>| {
+            if *list == **with { Arc::clone(with) } else { list.into() }
+        };
+        let now = shared(now, &first);
+        Self { wanted: shared(wanted, &now), now, first }
     }
 
     /// Returns whether the current replicas equal the target replicas, ignoring order.
@@ -54,10 +66,10 @@ impl Replicas {
     /// A previous target may have become a voter without that being reported yet. It is added to
     /// `now`, so that it keeps its log until the next report.
     pub(super) fn set_target(&mut self, wanted: Vec<Replica>) {
-        let before = std::mem::replace(&mut self.wanted, wanted);
+        let before = std::mem::replace(&mut self.wanted, wanted.into());
         let is_unlisted = |r: &Replica| !self.now.contains(r) && !self.wanted.contains(r);
-        let kept: Vec<Replica> = before.into_iter().filter(is_unlisted).collect();
-        self.now.extend(kept);
+        self.now =
+            self.now.iter().copied().chain(before.iter().copied().filter(is_unlisted)).collect();
     }
 
     /// Sets the target to these nodes, reusing target or current replicas and allocating new ones
@@ -84,7 +96,7 @@ impl Replicas {
     /// Returns the replica whose log `node` must keep: its target replica, or else its current one.
     #[must_use]
     pub fn on(&self, node: u64) -> Option<Replica> {
-        self.wanted.iter().chain(&self.now).find(|r| r.node == node).copied()
+        self.wanted.iter().chain(self.now.iter()).find(|r| r.node == node).copied()
     }
 }
 

@@ -459,11 +459,11 @@ fn lists_of_replicas_are_omitted_only_from_version_2() -> Result<(), CatalogErro
         let partition =
             |catalog: &Catalog| catalog.topic("t").expect("valid").partitions[0].clone();
         let Partition { group, replicas, .. } = partition(&catalog);
-        let moving = *replicas.expect("replicated");
-        let plan = catalog.plan_moved(&[(group, moving.wanted.clone())]);
+        let moving = replicas.expect("replicated");
+        let plan = catalog.plan_moved(&[(group, moving.wanted.to_vec())]);
         apply(&mut catalog, &plan);
         let moved = Replicas { now: moving.wanted.clone(), ..moving };
-        assert_eq!(partition(&catalog).replicas, Some(Box::new(moved)));
+        assert_eq!(partition(&catalog).replicas, Some(moved));
     }
     Ok(())
 }
@@ -563,7 +563,7 @@ fn broken_replica_is_rebuilt_only_if_others_form_majority() {
         catalog.topic(topic).expect("created").partitions[1].clone()
     };
     let replicas =
-        |catalog: &Catalog, topic: &str| *partition(catalog, topic).replicas.expect("it has some");
+        |catalog: &Catalog, topic: &str| partition(catalog, topic).replicas.expect("it has some");
     let (group, before) = (partition(&catalog, "t").group, replicas(&catalog, "t"));
     let old = before.wanted[1];
     let plan = catalog.plan_rebuild(&[
@@ -576,7 +576,7 @@ fn broken_replica_is_rebuilt_only_if_others_form_majority() {
     let new = after.wanted[1];
     assert!(new.node == old.node && new.id > old.id, "{after:?}");
     assert!(
-        before.wanted.iter().zip(&after.wanted).all(|(b, a)| b == a || *b == old)
+        before.wanted.iter().zip(after.wanted.iter()).all(|(b, a)| b == a || *b == old)
             && after.now == before.now,
         "{after:?}"
     );
@@ -588,7 +588,7 @@ fn broken_replica_is_rebuilt_only_if_others_form_majority() {
     // A late duplicate report is a no-op.
     assert!(!catalog.plan_rebuild(&[(group, old)]).changes());
     // After the rebuild, the new replica can be rebuilt in turn.
-    let plan = catalog.plan_moved(&[(group, after.wanted.clone())]);
+    let plan = catalog.plan_moved(&[(group, after.wanted.to_vec())]);
     apply(&mut catalog, &plan);
     assert!(
         replicas(&catalog, "t").is_converged() && catalog.plan_rebuild(&[(group, new)]).changes()
@@ -642,7 +642,7 @@ fn heal(catalog: &mut Catalog) {
             .collect();
         let done = groups
             .into_iter()
-            .filter_map(|p| Some((p.group, p.replicas?.wanted.clone())))
+            .filter_map(|p| Some((p.group, p.replicas?.wanted.to_vec())))
             .collect::<Vec<_>>();
         let plan = catalog.plan_moved(&done);
         apply(catalog, &plan);
@@ -774,7 +774,7 @@ fn superseded_reassignment_drops_no_log() {
         catalog.topic("t").expect("created").partitions[0].replicas.clone().expect("it has some")
     };
     let first = replicas(&catalog);
-    let mut seen = first.now.clone();
+    let mut seen = first.now.to_vec();
     for _ in 0..2 {
         assert!(!catalog.has_invalid_targets());
         let node = replicas(&catalog).wanted.last().expect("three").node;
@@ -796,7 +796,7 @@ fn superseded_reassignment_drops_no_log() {
         }
     }
     let group = catalog.topic("t").expect("created").partitions[0].group;
-    let plan = catalog.plan_moved(&[(group, replicas(&catalog).wanted)]);
+    let plan = catalog.plan_moved(&[(group, replicas(&catalog).wanted.to_vec())]);
     apply(&mut catalog, &plan);
     assert!(replicas(&catalog).is_converged());
 }
@@ -972,6 +972,45 @@ fn plan(catalog: &Catalog, step: &Step) -> Result<Plan, CatalogError> {
     }
 }
 
+#[test]
+fn move_in_a_large_topic_writes_one_group_and_survives_compaction() -> Result<(), CatalogError> {
+    let mut catalog = cluster(4);
+    catalog.version = ClusterVersion::GROUP_RECORDS;
+    let (start, mut written) = (catalog.clone(), Vec::new());
+    let mut commit = |catalog: &mut Catalog, plan: Plan| {
+        apply(catalog, &plan);
+        written.extend(plan.records.iter().cloned());
+        let last = BTreeMap::from_iter(written.iter().enumerate().map(|(at, it)| (&it.key, at)));
+        let kept = written
+            .iter()
+            .enumerate()
+            .filter(|(at, it)| last[&it.key] == *at && it.value.is_some());
+        let mut replayed = start.clone();
+        apply(&mut replayed, &Plan { records: kept.map(|it| it.1.clone()).collect(), topic: None });
+        assert_eq!(replayed, *catalog);
+        Vec::from_iter(plan.records.iter().map(|it| String::from_utf8_lossy(&it.key).into_owned()))
+    };
+    let plan = catalog.plan_create(&create("t", 40, &[]), 1)?;
+    let Topic { topic_id, partitions, .. } = plan.topic.clone().expect("a topic");
+    commit(&mut catalog, plan);
+    let group = format!("group/{}", partitions[7].group.0);
+    for nodes in [vec![4, 1], vec![2, 3]] {
+        let step = ShardStep::Reassign(7, nodes.clone());
+        let plan = catalog.plan_shards(&ShardChange { topic_id, step }, 1)?;
+        assert_eq!(commit(&mut catalog, plan), [&group, "ids"]);
+        let plan =
+            catalog.plan_alter(&alter("t", 0, &[("retention.ms", &nodes[0].to_string())]), 1)?;
+        commit(&mut catalog, plan);
+        assert_eq!(wanted(&catalog, "t")[7], nodes);
+    }
+    let plan = catalog.plan_delete(&delete("t"))?;
+    commit(&mut catalog, plan);
+    let plan = Plan { records: catalog.stale_group_records(), topic: None };
+    assert_eq!(commit(&mut catalog, plan), [group]);
+    assert!(catalog.recorded_groups.is_empty());
+    Ok(())
+}
+
 fn replay<'a>(records: impl Iterator<Item = &'a Record>) -> Catalog {
     let mut catalog = Catalog::new();
     for r in records {
@@ -1032,4 +1071,10 @@ proptest! {
             }
         }
     }
+}
+
+#[test]
+fn no_topic_takes_the_name_of_the_history_of_load() {
+    let request = CreateTopic { name: LOAD_HISTORY.into(), ..CreateTopic::default() };
+    assert!(matches!(Catalog::new().plan_create(&request, 1), Err(CatalogError::BadName { .. })));
 }

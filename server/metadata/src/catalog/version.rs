@@ -33,6 +33,10 @@ impl ClusterVersion {
     pub const MIGRATIONS: Self = Self(3);
     /// Regions send their writes in journals.
     pub const REGION_JOURNALS: Self = Self(3);
+    /// The move of a partition of a large topic is a record of its own.
+    pub const GROUP_RECORDS: Self = Self(3);
+    /// In a large cluster, a node expects heartbeats only from its partners.
+    pub const PARTNERS: Self = Self(3);
 }
 
 impl fmt::Display for ClusterVersion {

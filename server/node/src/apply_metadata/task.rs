@@ -3,13 +3,13 @@
 use crate::{apply_metadata::ApplyError, cluster_version, core::Core, internal_topic};
 use millpond_log::LogError;
 use millpond_metadata::{
-    catalog::{Catalog, LogDirId, META, META_GROUP},
+    catalog::{Catalog, LogDirId, META_GROUP},
     keyed::Record,
 };
 use millpond_partition::Partition;
 use millpond_runtime::{Offset, Rt, SchedulingClass};
 use millpond_shard::CommitTime;
-use std::{rc::Rc, time::Duration};
+use std::{collections::BTreeSet, rc::Rc, time::Duration};
 use tokio::sync::Notify;
 
 /// Retry delay when the log has no capacity to persist the catalog's commit index.
@@ -55,15 +55,12 @@ impl Core {
         let changed_ms = read.await.unwrap_or_else(|failed| {
             self.rt.halt(&format!("the catalog cannot be read: {failed}"))
         });
-        let mut topics: Vec<String> = Vec::new();
-        for record in &records {
-            let key = String::from_utf8_lossy(&record.key);
-            match key.strip_prefix("topic/") {
-                Some(name) => topics.push(name.to_owned()),
-                None if key.starts_with("node/") || key == "meta" => topics.push(META.to_owned()),
-                None => {}
-            }
-        }
+        let mut topics: Vec<String> = records
+            .iter()
+            .filter_map(|it| self.catalog.borrow().topic_changed_by(&it.key))
+            .collect();
+        let mut seen = BTreeSet::new();
+        topics.retain(|name| seen.insert(name.clone()));
         // Applying may drop logs. A restart must not load an older catalog and recreate them.
         if !self.persist_meta_commit().await {
             return;
@@ -71,6 +68,9 @@ impl Core {
         let version = self.catalog.borrow().version();
         for core in self.core_ids() {
             let (records, topics) = (records.clone(), topics.clone());
+            // This core is the first, so the others get the topics as it has changed them.
+            let changed =
+                self.catalog.borrow().share(&topics).filter(|_| core != self.id()).collect();
             let applied = self.at(core, move |core| async move {
                 if core.backup.is_on() {
                     // A restore must not find a change before the topic that it belongs to.
@@ -79,6 +79,7 @@ impl Core {
                 if let Err(error) = core.apply_metadata(&records, &topics).await {
                     core.halt_on_apply_error(&error);
                 }
+                core.catalog.adopt(changed);
             });
             if applied.await.is_err() {
                 // The node stops.

@@ -1,7 +1,7 @@
 //! A core's copy of the cluster metadata.
 
 use millpond_metadata::{
-    catalog::{Catalog, DiskGeneration, Effect, NodeState},
+    catalog::{Catalog, DiskGeneration, Effect, NodeState, Topic},
     keyed::{BadRecord, Record},
 };
 use millpond_partition::NodeError;
@@ -10,6 +10,7 @@ use std::{
     cell::{Cell, Ref, RefCell},
     collections::BTreeSet,
     rc::Rc,
+    sync::Arc,
 };
 use tokio::sync::Notify;
 
@@ -81,6 +82,11 @@ impl LocalCatalog {
             _ => true,
         });
         Ok(effects)
+    }
+
+    /// Replaces topics by the equal ones of another core, so that a node has each only once.
+    pub(crate) fn adopt(&self, topics: Vec<Arc<Topic>>) {
+        topics.into_iter().for_each(|topic| self.catalog.borrow_mut().adopt(topic));
     }
 
     /// Replaces the catalog with one that was loaded from the metadata log.

@@ -4,7 +4,7 @@ use millpond_log::Log;
 use millpond_metadata::catalog::{LogDirId, META_GROUP};
 use millpond_raft::{Counters, Driver, RaftConfig, ReplicaCounts};
 use millpond_runtime::{NodeId, Rt, Runtime};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The log and the Raft driver of each of a core's log directories.
 pub struct LogDirs {
@@ -58,6 +58,17 @@ impl LogDirs {
     #[must_use]
     pub fn is_peer_alive(&self, node: NodeId) -> bool {
         self.drivers().any(|driver| driver.is_peer_alive(node))
+    }
+
+    /// Whether the cluster is so small that each node sends heartbeats to all.
+    pub(crate) fn is_mesh(&self) -> bool {
+        self.drivers().all(Driver::is_mesh)
+    }
+
+    /// Returns the nodes whose heartbeats this core expects; `None` for all.
+    pub fn partners(&self) -> Option<BTreeSet<NodeId>> {
+        let each = Option::<Vec<_>>::from_iter(self.drivers().map(Driver::partners))?;
+        Some(each.into_iter().flatten().collect())
     }
 
     /// Whether a node votes in the meta group, which must not lose a voter before another majority

@@ -9,7 +9,9 @@ use crate::{
     remote::{Remote, unreachable},
     shared::{Identity, Shared},
 };
-use millpond_metadata::catalog::{DiskGeneration, LogDirId, Node};
+use millpond_metadata::catalog::{
+    ClusterVersion, DiskGeneration, LogDirId, Node, NodeState, cluster::META_VOTERS,
+};
 use millpond_raft::{Driver, link, wire::Handshake};
 use millpond_runtime::{CoreId, NodeId, Rt, Runtime};
 use millpond_wire::{
@@ -62,6 +64,18 @@ impl Peers {
         self.nodes.borrow().keys().map(|id| NodeId(*id)).collect()
     }
 
+    /// The other nodes that are meant to vote on the catalog: at least one, unless this is the only
+    /// node.
+    pub(crate) fn voters(&self) -> Vec<NodeId> {
+        let mut all = Vec::from_iter(
+            self.nodes.borrow().iter().map(|(id, it)| (it.state == NodeState::Leaving, *id)),
+        );
+        let me = (false, self.identity.node_id);
+        all.push(me);
+        all.sort_unstable();
+        all.into_iter().take(META_VOTERS).filter(|it| *it != me).map(|it| NodeId(it.1)).collect()
+    }
+
     /// Sets the cluster's nodes and opens Raft links to new peers.
     pub(crate) fn set(&self, nodes: Vec<(u64, Node)>, log_dirs: &LogDirs) {
         *self.nodes.borrow_mut() =
@@ -70,7 +84,10 @@ impl Peers {
             self.shared.addresses.set_names(self.nodes.borrow().values().map(|n| n.host.clone()));
         }
         self.linked.borrow_mut().retain(|(_, node)| self.nodes.borrow().contains_key(node));
+        let is_old = |node: &Node| node.release.newest < ClusterVersion::PARTNERS;
+        let needs_mesh = self.nodes.borrow().values().any(is_old);
         for (log_dir, _, driver) in log_dirs.iter() {
+            driver.set_cluster_size(if needs_mesh { 0 } else { self.nodes.borrow().len() + 1 });
             for to in self.ids() {
                 if self.linked.borrow_mut().insert((log_dir, to.0)) {
                     self.open_link(driver, u32::from(log_dir.0), to);

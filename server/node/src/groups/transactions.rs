@@ -402,7 +402,7 @@ impl Core {
             Ending { partitions: BTreeMap::new(), groups: BTreeSet::new(), ..ending.clone() };
         let mut by_node: BTreeMap<NodeId, (BTreeSet<&Part>, Vec<String>)> = BTreeMap::new();
         {
-            let catalog = self.catalog.borrow();
+            let (catalog, mut places) = (self.catalog.borrow(), Vec::new());
             for (part, topic_id) in &ending.partitions {
                 // Skip deleted topics.
                 let topic = catalog.topic(&part.topic).filter(|topic| topic.topic_id == *topic_id);
@@ -412,6 +412,7 @@ impl Core {
                     continue;
                 };
                 by_node.entry(self.leaders.leader_or_preferred(at)).or_default().0.insert(part);
+                places.push(at);
             }
             let offsets = catalog.topic(OFFSETS).map(|topic| &topic.partitions);
             for group in &ending.groups {
@@ -421,7 +422,9 @@ impl Core {
                     Some(node) => by_node.entry(node).or_default().1.push(group.clone()),
                     None => drop(left.groups.insert(group.clone())),
                 }
+                places.extend(at);
             }
+            self.follow_leaders(places);
         }
         let one = async |node: NodeId, request: EndTransaction| {
             if node.0 == self.identity.node_id {
@@ -515,6 +518,7 @@ impl Core {
             .iter()
             .flat_map(|topic| topic.partitions.iter().enumerate())
         {
+            self.follow_leaders([at]);
             by_node.entry(self.leaders.leader_or_preferred(at)).or_default().insert(n as u32);
         }
         let one = async |(node, requested): (NodeId, BTreeSet<u32>)| {

@@ -4,6 +4,7 @@
 //! and a replica of the meta group, which is all it needs to start. After that it registers its
 //! address at every start. Clients get a retriable error until it has caught up on metadata.
 
+use super::generations;
 use crate::{
     Core, NodeConfig,
     meta::Change,
@@ -17,7 +18,7 @@ use millpond_metadata::catalog::{
 };
 use millpond_partition::failure::not_owner;
 use millpond_runtime::{
-    Conn, ConnWrite as _, NodeId, Rt, Runtime, SchedulingClass, SocketRead, SocketWrite,
+    Conn, ConnWrite as _, CoreId, NodeId, Rt, Runtime, SchedulingClass, SocketRead, SocketWrite,
     rt::timeout,
 };
 use millpond_wire::{
@@ -206,10 +207,16 @@ impl Core {
             // form one.
             self.shared.addresses.record_announced(id, node.clone());
         }
+        if let Some(id) = me.filter(|id| self.catalog.borrow().is_next_generation(*id, &node))
+            && generations::collect(self, id, node.age).await?
+        {
+            let cluster_id = self.identity.cluster_id;
+            return Ok(JoinReply { cluster_id, node_id: id, ..JoinReply::default() });
+        }
         let change = match request.replaces {
             0 => Change::Node(me, node),
             lost => {
-                self.check_lost(lost)?;
+                self.at(CoreId(0), move |core| async move { core.check_lost(lost) }).await??;
                 Change::Replace(lost, node)
             }
         };
@@ -272,7 +279,8 @@ impl Core {
         }
     }
 
-    /// Rejects the replacement of a node that is still reachable.
+    /// Rejects the replacement of a node that is still reachable. Core 0 of the catalog's leader
+    /// has the heartbeats of all nodes.
     fn check_lost(&self, node: u64) -> Result<(), Failure> {
         if node != self.identity.node_id && !self.log_dirs.is_peer_alive(NodeId(node)) {
             return Ok(());

@@ -15,6 +15,7 @@
 mod atomic_file;
 pub mod bootstrap;
 pub mod disk_generation;
+mod generations;
 pub mod identity;
 pub mod join;
 pub mod recover;

@@ -46,7 +46,7 @@ pub async fn check(core: &Core) -> Result<(), StartFailed> {
     let named = clusters_at(&core.rt, &others, &own, is_member).await;
     decide(&named, core.is_member() || names_itself).map_err(|why| {
         let data = config.data.display();
-        let topics = core.catalog.borrow().topics().filter(|topic| !topic.internal).count();
+        let topics = core.catalog.borrow().topics().filter(|it| !it.is_system()).count();
         let why = format!(
             "{data} already belongs to node {} of cluster {own}, with {topics} topic(s); \
              {why}",

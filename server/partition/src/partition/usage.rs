@@ -28,8 +28,21 @@ pub struct Used {
     pub scattered_ns: Nanos,
     /// That of the writes of a key above all earlier ones, which no split would spread.
     pub sequential_ns: Nanos,
+    /// What its log has gained.
+    pub written_bytes: u64,
     /// A uniform sample of the keys of `_id` that were read or written.
     pub keys: Vec<Bytes>,
+}
+
+/// The extent of a log.
+#[derive(Clone, Copy, Debug)]
+pub struct LogSize {
+    /// Its first offset.
+    pub start: u64,
+    /// Its end offset; 0 if its offsets do not count its records.
+    pub offsets: u64,
+    /// Its size.
+    pub bytes: u64,
 }
 
 #[derive(Default)]
@@ -43,8 +56,10 @@ struct Detail {
 #[derive(Default)]
 pub struct Usage {
     all_ns: Cell<Nanos>,
-    /// The end offset and the size of the log at the last [`Usage::take`].
-    log: Cell<Option<(u64, u64)>>,
+    /// The log at the last [`Usage::take`].
+    log: Cell<Option<LogSize>>,
+    /// The highest size since its start has last moved, and the last [`Used::written_bytes`].
+    growth: Cell<(u64, u64)>,
     /// Only shards that are in use have it.
     detail: RefCell<Option<Box<Detail>>>,
 }
@@ -97,14 +112,36 @@ impl Usage {
     }
 
     /// Returns the work since the last call, with that of storing what the log has gained since.
-    /// `offsets` is 0 for a log whose offsets do not count its records.
-    pub fn take(&self, offsets: u64, bytes: u64, is_collection: bool) -> Used {
-        let (offsets_before, bytes_before) =
-            self.log.replace(Some((offsets, bytes))).unwrap_or((offsets, bytes));
-        let stored_ns = offsets.saturating_sub(offsets_before)
+    pub fn take(&self, log: LogSize, is_collection: bool) -> Used {
+        let before = self.log.replace(Some(log)).unwrap_or(log);
+        let stored_ns = log.offsets.saturating_sub(before.offsets)
             * if is_collection { CHANGE_NS } else { RECORD_NS }
-            + bytes.saturating_sub(bytes_before) / 1024 * KIB_NS;
+            + log.bytes.saturating_sub(before.bytes) / 1024 * KIB_NS;
+        // A deletion hides what was written, and compression takes some of it back later.
+        let (highest, last_written) = self.growth.get();
+        let highest = highest.max(before.bytes);
+        let (highest, written_bytes) = match log.start == before.start {
+            true => (highest, log.bytes.saturating_sub(highest)),
+            false => (0, if log.offsets > before.offsets { last_written } else { 0 }),
+        };
+        self.growth.set((highest, written_bytes));
         let used = self.detail.take().map(|detail| detail.used).unwrap_or_default();
-        Used { all_ns: self.all_ns.take().saturating_add(stored_ns), ..used }
+        Used { all_ns: self.all_ns.take().saturating_add(stored_ns), written_bytes, ..used }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn written_bytes_allow_for_deletion_and_compression() {
+        let (usage, mut offsets) = (Usage::default(), 0);
+        let sizes = [(0, 0), (0, 10), (5, 4), (5, 14), (5, 9), (5, 19)];
+        let written = sizes.map(|(start, bytes)| {
+            offsets += 10;
+            usage.take(LogSize { start, offsets, bytes }, false).written_bytes
+        });
+        assert_eq!(written, [0, 10, 10, 10, 0, 5]);
     }
 }

@@ -192,6 +192,13 @@ impl Metadata<'_> {
             return true;
         }
         let (router, now) = (self.router, self.router.rt.mono());
+        if now >= router.lease_renewal.get()
+            && let Some(began) = self.cluster().caught_up_at()
+        {
+            // One renewal serves all cores of the node.
+            router.lease_end.update(|known| known.max(began + LEASE.as_nanos() as Nanos));
+            router.lease_renewal.update(|due| due.max(began + RENEWAL_NS));
+        }
         let is_valid = now < router.lease_end.get();
         if is_valid && now >= router.lease_renewal.get() {
             router.lease_renewal.set(now + RENEWAL_NS);

@@ -66,6 +66,11 @@ pub trait Cluster {
     fn spawn_at(self: Rc<Self>, core: CoreId, job: Job) -> LocalBoxFuture<'static, ()>;
     /// Returns a number that increases whenever the local catalog changes.
     fn catalog_version(&self) -> u64;
+    /// Returns when the latest successful [`Cluster::catch_up`] of any core began, if that is
+    /// known.
+    fn caught_up_at(&self) -> Option<millpond_runtime::Nanos> {
+        None
+    }
     /// Waits until the local catalog has every change that was acknowledged before the call.
     fn catch_up(self: Rc<Self>) -> LocalBoxFuture<'static, Result<(), Failure>>;
     /// Changes the catalog, whose leader this node must be. Returns whether anything changed.

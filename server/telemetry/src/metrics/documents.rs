@@ -17,6 +17,8 @@ pub struct DocumentSnapshot {
     pub balancer_steps: u64,
     /// Problems that the balancer could not solve in its last round.
     pub balancer_refusals: u64,
+    /// The nodes of the cluster, and those that it wants. One core of the cluster knows them.
+    pub nodes_wanted: Option<[u32; 2]>,
     /// Migrations that have not cut over. One core of the cluster counts them.
     pub migrations: u64,
     /// Those of them that do not run, or report a problem.

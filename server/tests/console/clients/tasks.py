@@ -2,6 +2,7 @@
 
 import datetime
 import json
+import math
 import zoneinfo
 from tempfile import TemporaryDirectory
 
@@ -260,6 +261,19 @@ def shards_are_split_and_the_balancer_is_paused(ui):
     assert SHOP.client.admin.command("balancerStatus")["mode"] == "off"
 
 
+def capacity_shows_the_history_and_the_first_limit(ui):
+    now, minute = datetime.datetime.now(ZONE), datetime.timedelta(minutes=1)
+    node = {"nodes": 1, "cores": 8, "nodesWanted": 1, "storedBytes": 1e9, "diskBytes": 1e12}
+    load = lambda ago: (2 + math.sin(ago / 46)) * (1 - ago / 9000)
+    loads = lambda ago: {"load": load(ago), "forecast": load(ago - 12)}
+    samples = ({"_id": now - 5 * ago * minute} | loads(ago) | node for ago in range(10 * 288))
+    SHOP.client.config.load.insert_many(samples)
+    ui.open("capacity")
+    expect(ui.rows("Limits").first).to_contain_text("cpu")
+    expect(ui.page.get_by_role("img", name="Busy cores: the highest value is 2.9")).to_be_visible()
+    ui.inspect("capacity")
+
+
 def stopped_migration_is_shown(ui):
     ui.open("migrations")
     ui.sees("There are no migrations.")
@@ -281,6 +295,7 @@ def everything():
         dropped_collection_comes_back(ui)
         backup_is_shown_and_restored(ui, directory)
         shards_are_split_and_the_balancer_is_paused(ui)
+        capacity_shows_the_history_and_the_first_limit(ui)
         stopped_migration_is_shown(ui)
         keyboard_reaches_the_pages(ui)
 

@@ -77,7 +77,7 @@ fn sealed_shards_leave_the_disk_at_the_end_of_the_history() {
 #[test]
 fn writes_pause_for_at_most_four_commits() {
     let (cluster, latencies) =
-        (Cluster::start(2, 3, 1, Layout::ById), Rc::new(RefCell::new(Vec::new())));
+        (Cluster::start(4, 3, 1, Layout::ById), Rc::new(RefCell::new(Vec::new())));
     // Syncs then take far longer than all else.
     cluster
         .nodes
