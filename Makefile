@@ -11,6 +11,7 @@ TEST = $(CARGO) test --workspace $(FLAGS)
 NEXTEST = $(TARGET)/tools/bin/cargo-nextest nextest run --workspace --locked \
 	--build-jobs $(JOBS) --test-threads $$((2 * $(JOBS)))
 TOOLS = --release --manifest-path tools/Cargo.toml --target-dir $(TARGET)/tools-build $(FLAGS)
+OPERATOR = --release --manifest-path operator/Cargo.toml --target-dir $(TARGET)/operator-build $(FLAGS)
 # Long runs use cargo's own runner, which has no time limit and shows the output.
 SIMULATE_LOG = $(TEST) --test integration -- --nocapture
 SIMULATE_NODES = $(TEST) --test simulated -- --nocapture
@@ -65,6 +66,18 @@ test-all: setup test-tools ## `test`, and Java, Chromium, a real MongoDB, glommi
 test-tools: setup-test build-tools ## Lints and unit tests of `millpond-tools`; `test-all` has its migrations
 	$(CARGO) clippy --all-targets $(TOOLS) -- -D warnings
 	$(CARGO) test $(TOOLS)
+
+test-operator: setup-test ## Lints, unit tests and the model test of the Kubernetes operator [SEEDS=2000]
+	$(CARGO) fmt --check --manifest-path operator/Cargo.toml
+	$(CARGO) clippy --all-targets $(OPERATOR) -- -D warnings
+	$(CARGO) test $(OPERATOR)
+
+kube-test: ## The operator, its chart and its guide on a real Kubernetes (root) [ONLY=scenarios MILLPOND=program]
+	@.ci/setup kube
+	$(if $(MILLPOND),,$(CARGO) build --release $(FLAGS))
+	$(CARGO) build $(OPERATOR)
+	operator/tests/run $(or $(MILLPOND),$(TARGET)/release/millpond) \
+		$(TARGET)/operator-build/release/millpond-operator $(ONLY)
 
 run-tests: setup-test ## Only the tests of a tier, or those that match [PROFILE=all ONLY=name]
 	$(if $(filter glommio,$(PROFILE)),MILLPOND_RUNTIME=glommio) $(NEXTEST) \
@@ -121,6 +134,10 @@ backup-sim: setup-build ## Simulate backups, and restores to random times [SEEDS
 
 elastic-sim: setup-build ## Simulate splits, merges and the balancer [SEEDS=500 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),500) QUIET_MINUTES=60 $(SIMULATE_NODES) elastic::
+
+scale-sim: setup-build ## Count the messages of 50 and 200 nodes, and balance 1,000 [PARTITIONS=2 NODES=1000]
+	$(SIMULATE_NODES) scale::idle_node
+	NODES=$(or $(NODES),1000) $(CARGO) test --release $(FLAGS) -p millpond-elastic --lib -- --nocapture large_cluster
 
 region-sim: setup-build ## Simulate replication between regions [SEEDS=500 FIRST=0, or SEED=]
 	SEEDS=$(or $(SEEDS),500) $(SIMULATE_NODES) regions::

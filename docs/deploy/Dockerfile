@@ -1,4 +1,5 @@
-# An image with the programs `millpond` and `millpond-bench`. From the root of the repository:
+# An image with the programs `millpond`, `millpond-bench` and `millpond-operator`. From the root of the
+# repository:
 #   docker build -f docs/deploy/Dockerfile -t millpond .
 # docs/deploy.md says how to run it: io_uring must be allowed.
 
@@ -7,11 +8,13 @@ RUN apt-get update && apt-get install -y --no-install-recommends libhwloc-dev pk
 WORKDIR /src
 COPY . .
 RUN cargo build --profile dist --locked -p millpond -p millpond-bench
+RUN cargo build --release --locked --manifest-path operator/Cargo.toml --target-dir target/operator-build
 
 FROM debian:bookworm-slim
 RUN apt-get update && apt-get install -y --no-install-recommends libhwloc15 && rm -rf /var/lib/apt/lists/* \
     && useradd --system --uid 7400 --home-dir /var/lib/millpond --create-home millpond
 COPY --from=build /src/target/dist/millpond /src/target/dist/millpond-bench /usr/local/bin/
+COPY --from=build /src/target/operator-build/release/millpond-operator /usr/local/bin/
 USER millpond
 WORKDIR /var/lib/millpond
 VOLUME /var/lib/millpond
