@@ -141,6 +141,9 @@ impl Worker {
             (_, Mode::Active, true) => _ = zip(self.follow_shards(), self.follow_indexes()).await,
             (_, Mode::Active, false) if role.writes() => {}
             (_, Mode::Active, false) => self.follow_lane().await,
+            (_, _, false) if role.is_voided => {
+                self.persist(async || Box::pin(self.abort_inherited()).await).await;
+            }
             _ if role.is_voided => {}
             (_, _, true) => self.copy_history().await,
             (_, _, false) => _ = zip(self.copy_history(), self.withdraw_retried()).await,

@@ -10,6 +10,7 @@ use crate::{
 };
 use bytes::BytesMut;
 use millpond_batch::{Header, Marker, Producer, check, stamp_producer, strip_producer};
+use millpond_coordinator::Part;
 use millpond_log::DiskUse;
 use millpond_metadata::catalog::regions::{Lack, Mode, RegionId};
 use millpond_partition::{CAPACITY_WAIT, Partition, empty_batch};
@@ -104,6 +105,27 @@ impl Worker {
     /// Moves the end of the log out of a gap.
     pub(crate) async fn pass_gaps(&self) -> Result<()> {
         self.append_at(Offset(0), None).await
+    }
+
+    /// Aborts the open transactions of a voided log that no coordinator of this region has. An heir
+    /// that is lost before it has passed its gap still has those of the home before it.
+    pub(crate) async fn abort_inherited(&self) -> Result<()> {
+        let (partition, role) = (&self.partition, &self.role);
+        if !partition.regional.hides(partition.state()?.end_offset) {
+            return Ok(());
+        }
+        let part = Part { topic: role.topic.as_str().into(), partition: role.number };
+        for (id, view) in partition.log.producers(partition.group) {
+            self.check_current()?;
+            if view.open.is_some() {
+                // A coordinator that has the transaction refuses, and ends it itself.
+                let _ = self.core.abort_hanging(&part, id as u64, view).await?;
+            }
+        }
+        match partition.has_open_transaction() {
+            true => Err(unavailable("a producer's transaction has yet to end")),
+            false => Ok(()),
+        }
     }
 
     /// Extends the log to `base`, and appends a batch there unless it is longer. The log never

@@ -1,7 +1,10 @@
 //! A transactional producer that is its own coordinator. Each transaction has one record, and a
 //! producer id of its own.
 
-use super::{plan::Subject, workload::Client};
+use super::{
+    plan::Subject,
+    workload::{Client, Verdict},
+};
 use millpond_batch::{Builder, Compression, Marker, Producer};
 use millpond_runtime::Rt;
 use std::time::Duration;
@@ -21,10 +24,15 @@ impl Client {
         let Some(offset) = self.open(subject.name, id).await else { return };
         self.rt.sleep(Duration::from_millis(self.below(OPEN_MS_MAX))).await;
         let commit = offset.is_some() && self.below(4) > 0;
-        while self.end(subject.name, id, commit).await.is_none() {
-            self.back_off().await;
-        }
-        if commit {
+        let is_certain = loop {
+            match self.end(subject.name, id, commit).await {
+                Some(is_certain) => break is_certain,
+                None => self.back_off().await,
+            }
+        };
+        if commit && !is_certain {
+            write.verdict = Verdict::Unknown;
+        } else if commit {
             self.mark("transactions of producers");
             (write.verdict, write.offset) = (self.acknowledged(), offset);
         }
@@ -48,12 +56,17 @@ impl Client {
         Some(response.await.flatten().map(|produced| produced.base_offset.0))
     }
 
-    /// Tries once to write the marker.
-    async fn end(&self, topic: &'static str, id: u64, commit: bool) -> Option<()> {
+    /// Tries once to write the marker. Returns false if a failover may have ended the transaction:
+    /// a former home aborts those that no coordinator of the server claims.
+    async fn end(&self, topic: &'static str, id: u64, commit: bool) -> Option<bool> {
         let response = self.call(self.leader_of(topic)?, async move |core| {
             let partition = core.route(topic)?.partitions[0].here.clone()?;
             let marker = Marker { commit, number: 1 };
-            partition.end_transaction(FIRST_PRODUCER + id, 0, marker, 0).await.ok()
+            let view = partition.producer(FIRST_PRODUCER + id).ok()?;
+            let is_certain =
+                view.is_some_and(|it| it.open.is_some()) || !partition.regional.has_gaps();
+            partition.end_transaction(FIRST_PRODUCER + id, 0, marker, 0).await.ok()?;
+            Some(is_certain)
         });
         response.await.flatten()
     }
