@@ -40,7 +40,8 @@ fn more_idle_connections_than_open_files_do_not_stop_a_producer() {
     );
 
     client.create("t", 1);
-    let batches = [batch(&vec![7; 500_000])];
+    // The flush of large batches would wait for an idle CPU.
+    let batches = vec![batch(&[7; 4_000]); 64];
     until("a segment is written", || {
         assert_eq!(client.produce("t", 0, &batches).results[0].failure, None);
         holds(count_segments(&node.data()) > segments, segments)
