@@ -64,12 +64,14 @@ function Status({ status: it }) {
 function History({ history, seconds, plan }) {
   const chart = (title, lines, format, isBytes) =>
     html`<${Chart} ...${{ title, history, seconds, lines, format, isBytes }} />`;
-  return html`<div class="charts">
-      ${chart("Busy cores", { Load: "load", "Forecast, an hour ahead": "forecast" }, compact)}
-      ${chart("Nodes", { Members: "nodes", Wanted: "nodesWanted" }, count)}
-      ${chart("Disks", { Used: "storedBytes" }, bytes, true)}
-      ${chart("Clients", { In: "bytesIn", Out: "bytesOut" }, AMOUNTS.network, true)}
-    </div>
+  return html`<${Section} title="History">
+      <div class="charts">
+        ${chart("Busy cores", { Load: "load", "Forecast, an hour ahead": "forecast" }, compact)}
+        ${chart("Nodes", { Members: "nodes", Wanted: "nodesWanted" }, count)}
+        ${chart("Disks", { Used: "storedBytes" }, bytes, true)}
+        ${chart("Clients", { In: "bytesIn", Out: "bytesOut" }, AMOUNTS.network, true)}
+      </div>
+    <//>
     <${Plan} state=${plan} />
     <${Section} title="Decisions">
       <${Table} label="Decisions" rows=${history.decisions} columns=${DECISIONS} empty="There were none." />
