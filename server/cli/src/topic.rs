@@ -256,7 +256,13 @@ impl Describe {
         }
         for (n, name) in names.iter().enumerate() {
             let (topic, endpoints) = remote.describe_topic(name).await?;
-            let topic = with_offsets(&remote, topic, out).await;
+            let mut topic = with_offsets(&remote, topic, out).await;
+            if let Err(fail) = fill_sizes(global, &mut topic, &endpoints).await {
+                out.note(format!(
+                    "some sizes of {name} are unknown, and show as 0: {}",
+                    fail.message
+                ));
+            }
             if out.json {
                 out.value(&to_json(&topic, &endpoints))?;
                 continue;
@@ -277,6 +283,24 @@ async fn with_offsets(remote: &Remote, mut topic: TopicInfo, out: &mut Out) -> T
         out.note(format!("the offsets of {} may be outdated: {}", topic.name, fail.message));
     }
     topic
+}
+
+/// Asks the leaders for the sizes of partitions that the queried node has no replica of.
+async fn fill_sizes(global: &Global, topic: &mut TopicInfo, endpoints: &[Endpoint]) -> Result {
+    let is_unknown = |it: &PartitionInfo| it.bytes == 0 && it.end_offset > it.start_offset;
+    let unknown = topic.partitions.iter().filter(|it| is_unknown(it));
+    let leaders = unknown.filter_map(|it| endpoints.get(it.endpoint as usize));
+    let address = |it: &Endpoint| (it.node_id, format!("{}:{}", it.host, it.port));
+    for address in std::collections::BTreeMap::from_iter(leaders.map(address)).into_values() {
+        let leader = Remote::connect(&global.at(vec![address])).await?;
+        let (there, _) = leader.describe_topic(&topic.name).await?;
+        for (partition, theirs) in topic.partitions.iter_mut().zip(there.partitions) {
+            if is_unknown(partition) {
+                partition.bytes = theirs.bytes;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Formats the node IDs of a partition's replicas.

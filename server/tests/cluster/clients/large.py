@@ -67,6 +67,8 @@ def lag_is_known_for_partitions_on_other_nodes():
     offsets = json.loads(cli("group", "describe", "late", "--json"))["positions"]
     # Each has a record and a marker.
     assert [it["lag"] for it in offsets] == [2] * PARTITIONS, offsets
+    partitions = json.loads(cli("topic", "describe", "t", "--json"))["partitions"]
+    assert all(it["bytes"] > 0 for it in partitions), partitions
 
 
 try:
