@@ -2,7 +2,7 @@
 //!
 //! The history is a series of *steps*: the highest load of each half hour. A ridge regression
 //! (Hoerl and Kennard, 1970) predicts the change of its logarithm from the last two changes, and
-//! from what followed at this time on earlier days. It is fitted anew for each day of the last
+//! from what followed at this time on earlier days. It is fitted again for each day of the last
 //! week, on the two weeks before that day. So the errors of that week are those of real
 //! predictions. They give the headroom, and decide whether the forecast is used.
 

@@ -46,7 +46,7 @@ impl Core {
     }
 
     /// Starts to refresh the leaders of those `partitions` that have no replica on this node.
-    /// Whoever acts on the cache must call this, or would turn to a dead leader for ever.
+    /// A caller that routes by the cache must call this, or it keeps sending to a failed leader.
     pub fn follow_leaders<'a>(
         self: &Rc<Self>,
         partitions: impl IntoIterator<Item = &'a Partition>,
